@@ -6,27 +6,34 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use dunlin_compose::{Project, Recording};
+use dunlin_deploy::OnDisk;
+use dunlin_deploy::reruns::runs_at_deploy;
+use dunlin_files::modes;
 use dunlin_state::model::{CheckoutPath, ContentId, SentFolder, TrackedFile, Tracking, overlap};
 
 /// Bytes of all folders of one deploy, so that they fit into its request.
 const MAX_SENT: usize = 6 * SentFolder::MAX_BYTES;
 
 pub(super) fn read(project: &Project) -> BTreeMap<String, CheckoutPath> {
-    let mounts = Vec::from_iter(project.services.iter().flat_map(|one| one.spec.own_binds()));
+    let specs = || project.services.iter().map(|one| &one.spec);
     let mut room = MAX_SENT;
     let mut read = |path: &String| {
         let index = Index::read(Path::new(path));
-        let is_written = mounts
-            .iter()
+        let holds_data = specs()
+            .filter(|spec| !runs_at_deploy(spec))
+            .flat_map(|spec| spec.own_binds())
             .any(|mount| !mount.read_only && overlap(&mount.source, path));
+        let is_of_job = specs().any(|spec| runs_at_deploy(spec) && spec.mounts_part_of(path));
         CheckoutPath {
-            folder: if is_written {
+            folder: if holds_data {
                 None
             } else {
                 folder(Path::new(path), index.as_ref(), &mut room)
             },
             tracked: index.and_then(|index| index.tracked(Path::new(path))),
-            changed_at: None,
+            changed_at: (is_of_job && !holds_data)
+                .then(|| last_change(Path::new(path)))
+                .flatten(),
         }
     };
     project
@@ -35,6 +42,30 @@ pub(super) fn read(project: &Project) -> BTreeMap<String, CheckoutPath> {
         .iter()
         .map(|path| (path.clone(), read(path)))
         .collect()
+}
+
+/// The latest change of a path or of an entry below it. A folder changes when it gains or loses an entry.
+fn last_change(root: &Path) -> Option<u64> {
+    let mut latest = modes::changed_at(&root.metadata().ok()?);
+    let mut open = vec![root.to_owned()];
+    let mut room = OnDisk::MANY_FILES;
+    while let Some(directory) = open.pop() {
+        let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+        for entry in entries
+            .filter(|entry| entry.file_name() != ".git")
+            .take(room)
+        {
+            room -= 1;
+            let Ok(found) = entry.metadata() else {
+                continue;
+            };
+            latest = latest.max(modes::changed_at(&found));
+            if found.is_dir() {
+                open.push(entry.path());
+            }
+        }
+    }
+    latest
 }
 
 pub(super) fn tracked_names(folder: &Path) -> Vec<String> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Parser as _;
 use dunlin_api::client::{Client, ClientError};
 use dunlin_api::{Exit, KnownService, ServiceChange};
+use dunlin_deploy::reruns::{awaited, runs_at_deploy};
 use dunlin_state::model::ServiceKey;
 
 use super::compose::{UpArgs, of_file, project};
@@ -46,7 +47,7 @@ pub(super) async fn run(
     }
     let all = selection::deployed(context).await?;
     if up.force_recreate {
-        let mut chosen = select(&all, &up.services, With::Steps).unwrap_or_default();
+        let mut chosen = recreated(&all, up);
         chosen.retain(|one| {
             before
                 .iter()
@@ -69,23 +70,28 @@ pub(super) async fn run(
     }
 }
 
-async fn recreate(unchanged: &[&KnownService], context: &mut Context) -> Result<Exit, Failure> {
-    let (jobs, services): (Vec<&KnownService>, _) =
-        unchanged.iter().partition(|one| one.spec.job.is_some());
-    let steps = jobs
-        .iter()
-        .filter(|one| one.service.served_by_job().is_some());
-    let exit = run_as(
-        steps
-            .map(|step| words(["job", "run", step.service.name()], &[]))
-            .collect(),
-        context,
-    )
-    .await?;
-    if exit != Exit::Ok || services.is_empty() {
-        return Ok(exit);
+/// The named services, and the jobs that have to run before their new containers.
+fn recreated<'a>(all: &'a [KnownService], up: &UpArgs) -> Vec<&'a KnownService> {
+    let mut chosen = select(all, &up.services, With::Steps).unwrap_or_default();
+    let is_awaited = |job: &KnownService, by: &KnownService| {
+        runs_at_deploy(&job.spec) && awaited(&by.service, &by.spec).any(|key| *key == job.service)
+    };
+    chosen.retain(|one| one.spec.job.is_none() || all.iter().any(|by| is_awaited(one, by)));
+    while !up.no_deps
+        && let Some(job) = all
+            .iter()
+            .find(|job| !chosen.contains(job) && chosen.iter().any(|by| is_awaited(job, by)))
+    {
+        chosen.push(job);
     }
-    let keys = services.iter().map(|one| one.service.clone()).collect();
+    chosen
+}
+
+async fn recreate(unchanged: &[&KnownService], context: &mut Context) -> Result<Exit, Failure> {
+    if unchanged.is_empty() {
+        return Ok(Exit::Ok);
+    }
+    let keys = unchanged.iter().map(|one| one.service.clone()).collect();
     deploy::update(
         keys,
         ServiceChange::Recreate,

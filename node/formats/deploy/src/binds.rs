@@ -13,6 +13,7 @@ pub(crate) mod carry;
 mod edits;
 mod enclosure;
 mod home;
+mod job_files;
 mod paths;
 pub(crate) mod project_home;
 #[cfg(test)]
@@ -136,6 +137,9 @@ pub(crate) fn place(
             edits: &mut placed.edits,
         }
         .plan(project)?;
+        for (job, path) in job_files::edited(project, facts, snapshot) {
+            placed.edits.rerun(job, &path, notes);
+        }
     } else {
         placed.edits = Edits::default();
     }

@@ -168,6 +168,9 @@ fn plan(
     follow_edits(&mut request.services, &placed.edits, snapshot);
     manifests::stored::keep_state(&mut request.services, &project, snapshot)?;
     migration::keep_steps(&mut request.services, &project, snapshot);
+    if matches!(options.kind, Kind::Project) {
+        crate::reruns::schedule(&mut request.services, &placed.edits.reruns, snapshot);
+    }
     Contents::after(&project, facts, snapshot).check_stages(&request, snapshot, &mut notes)?;
     let is_project = matches!(options.kind, Kind::Project) && !options.is_look;
     let removes = orphans.services.iter().filter(|_| options.remove_orphans);

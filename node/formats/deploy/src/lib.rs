@@ -35,6 +35,7 @@ mod ownership;
 mod parts;
 mod pods;
 mod refusal;
+pub mod reruns;
 mod shared_network;
 mod stack;
 mod stopping;

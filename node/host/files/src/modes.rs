@@ -29,6 +29,18 @@ pub fn of(metadata: &Metadata) -> Option<(u32, u32, u32)> {
     None
 }
 
+/// When a file's content, name or access last changed, in milliseconds since the Unix epoch. Unlike the time of
+/// modification, no program can set it back.
+pub fn changed_at(metadata: &Metadata) -> Option<u64> {
+    #[cfg(unix)]
+    return u64::try_from(
+        metadata.ctime().saturating_mul(1_000) + metadata.ctime_nsec() / 1_000_000,
+    )
+    .ok();
+    #[cfg(not(unix))]
+    None
+}
+
 /// The number of the file system that has a file.
 pub fn device(metadata: &Metadata) -> Option<u64> {
     #[cfg(unix)]

@@ -15,6 +15,7 @@ pub mod plan;
 pub mod projects;
 pub mod queues;
 mod replace;
+mod reruns;
 pub mod rollouts;
 pub mod runs;
 pub mod services;

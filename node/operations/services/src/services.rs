@@ -18,13 +18,18 @@ use dunlin_state::model::ServiceKey;
 
 use crate::changes::{check_count, commands};
 use crate::replace::ReplaceRequest;
-use crate::{Services, replace};
+use crate::{Services, replace, reruns};
 
 pub async fn deploy(context: &Services, call: Call<op::Deploy>) -> Answer<DeployResponse> {
+    let mut deploy = call.body;
+    // A client that has decided on a whole project has chosen its jobs.
+    if deploy.project.is_none() {
+        deploy = reruns::include(context, deploy).await?;
+    }
     // One unit, because this route writes all services or none.
-    let unit = commands(&call.body, &call.caller)?;
+    let unit = commands(&deploy, &call.caller)?;
     let request = ReplaceRequest {
-        deploy: call.body,
+        deploy,
         ..ReplaceRequest::default()
     };
     let report = replace::write(context, &call.caller, &request, &[unit]).await?;

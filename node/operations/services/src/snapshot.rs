@@ -66,6 +66,19 @@ fn gather(engine: &Engine, caller: &Caller, past_of: Option<&str>) -> Snapshot {
     }
 }
 
+/// Has only the services of these namespaces. Their variables are not hidden, so no caller may get it.
+pub(crate) fn of_services(engine: &Engine, namespaces: &BTreeSet<String>) -> Snapshot {
+    let services = engine.desired().services.iter().filter(|(key, service)| {
+        namespaces.contains(key.namespace()) && service.jobs.run.is_none()
+    });
+    Snapshot {
+        services: services
+            .map(|(key, service)| known(engine, key, service, false, Vec::new()))
+            .collect(),
+        ..Snapshot::default()
+    }
+}
+
 fn known(
     engine: &Engine,
     key: &ServiceKey,

@@ -2,10 +2,9 @@
 //!
 //! [`dunlin_core::images`] decides. The update is an ordinary rollout.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dunlin_api::{ErrorBody, ErrorCode, ExecFrame};
+use dunlin_api::{DeployRequest, ErrorBody, ErrorCode, ExecFrame};
 use dunlin_base::{Answer, Caller};
 use dunlin_core::services::workflow::Submission;
 
@@ -21,7 +20,7 @@ use dunlin_state::model::{ImageRef, Parameters, ServiceKey, ServiceSpec};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 
-use crate::{Services, runs};
+use crate::{Services, reruns, runs};
 
 mod poller;
 
@@ -43,25 +42,32 @@ async fn update(
         revision: None,
         change,
     };
-    let commands = match &choice {
+    let mut request = DeployRequest::default();
+    let change = match &choice {
         Choice::Update(spec) => {
-            let deploy = Command::Deploy {
-                service: service.clone(),
-                spec: spec.clone(),
-                replicas: None,
-            };
-            vec![deploy, steer(RolloutChange::Unattended)]
+            let own = request.replacing(service.clone(), follower.revision.clone(), *spec.clone());
+            request = reruns::include(context, own)
+                .await
+                .map_err(|error| error.to_string())?;
+            RolloutChange::Unattended
         }
         Choice::Current if follower.rollout.unattended && follower.rollout.is_rollback => {
-            vec![steer(RolloutChange::Withdrawn)]
+            let revision = Some(follower.revision.clone());
+            request.decided_on.insert(service.clone(), revision);
+            RolloutChange::Withdrawn
         }
         Choice::Current | Choice::Skip(_) => return Ok(choice),
     };
-    let decided_on = Assumed {
-        revisions: BTreeMap::from([(service.clone(), Some(follower.revision.clone()))]),
-        ..Assumed::default()
-    };
-    let trigger = Caller::image_trigger(service.clone(), author);
+    let decided_on = Assumed::by(&request);
+    let keys = request.services.iter().map(|one| one.service.clone());
+    let jobs = keys.filter(|key| key != service).collect();
+    let trigger = Caller::image_trigger(service.clone(), author).with_awaited_jobs(jobs);
+    let deploys = request.services.into_iter().map(|one| Command::Deploy {
+        service: one.service,
+        spec: Box::new(one.spec),
+        replicas: None,
+    });
+    let commands = deploys.chain([steer(change)]).collect();
     let proposed = context
         .engine
         .propose_on(&trigger, commands, decided_on)

@@ -19,7 +19,7 @@ use dunlin_state::model::{ImageRef, RuntimeKind, ServiceKey, ServiceSpec};
 use crate::projects::configs::Restoration;
 use crate::replace::ReplaceRequest;
 use crate::rollouts::holds::{self, Choice};
-use crate::{Services, changes, mounts, replace, rollouts};
+use crate::{Services, changes, mounts, replace, reruns, rollouts};
 
 /// How often the change is derived anew when other deploys come first.
 const ATTEMPTS: usize = 3;
@@ -150,13 +150,30 @@ async fn attempt(
         }
     }
     let is_rollback = matches!(request.change, ServiceChange::Revision(_));
-    let report = write(context, caller, deploy, is_rollback).await?;
+    let report = if request.change == ServiceChange::Recreate {
+        // The request names the jobs too, since only its sender knows of `--no-deps`.
+        write_exactly(context, caller, deploy, false).await?
+    } else {
+        write(context, caller, deploy, is_rollback).await?
+    };
     notes.extend(report.notes);
     Ok(DeployReport { notes, ..report })
 }
 
-/// Writes specifications that were derived from the present ones.
+/// Writes specifications that were derived from the present ones. An update repeats the jobs that they wait for.
 pub async fn write(
+    context: &Services,
+    caller: &Caller,
+    mut deploy: DeployRequest,
+    is_rollback: bool,
+) -> Answer<DeployReport> {
+    if !is_rollback {
+        deploy = reruns::include(context, deploy).await?;
+    }
+    Box::pin(write_exactly(context, caller, deploy, is_rollback)).await
+}
+
+async fn write_exactly(
     context: &Services,
     caller: &Caller,
     deploy: DeployRequest,
@@ -239,6 +256,11 @@ async fn derive(
                 ServiceChange::Restart { .. } if builds::is_built(&spec.image) => Ok(None),
                 _ => renew(context, key, spec, *change == ServiceChange::NewestImage).await,
             }
+        }
+        // The next deploy keeps this count, but would replace the forced edition of a `pre_start` step.
+        ServiceChange::Recreate if spec.job.is_some() => {
+            spec.restarts = spec.restarts.saturating_add(1);
+            Ok(None)
         }
         ServiceChange::Recreate => {
             spec.force(&dunlin_base::clock::wall_millis().to_string());

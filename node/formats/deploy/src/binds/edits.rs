@@ -10,12 +10,14 @@ use dunlin_api::{Seed, Snapshot};
 use dunlin_compose::Project;
 use dunlin_state::model::{
     Consent, HostVolume, PathComparison, PathOffer, PathSurvey, Risk, RiskKind, ServiceKey,
-    VolumeId, overlap,
+    Tracking, VolumeId,
 };
 use serde::{Deserialize, Serialize};
 
+use super::job_files::Writers;
 use super::project_home::is_guarded;
 use super::volumes::active_copy;
+use crate::reruns::runs_at_deploy;
 use crate::{Facts, Options, Refusal};
 
 /// Git needs them to keep an empty folder.
@@ -33,6 +35,17 @@ pub struct Edits {
     pub copied: BTreeMap<ServiceKey, BTreeMap<String, String>>,
     /// The services that need new containers to see an edit.
     pub(crate) restarts: BTreeSet<ServiceKey>,
+    /// The jobs whose files have changed in another way than by a delivery.
+    pub(crate) reruns: BTreeSet<ServiceKey>,
+}
+
+impl Edits {
+    pub(super) fn rerun(&mut self, job: ServiceKey, path: &str, notes: &mut Vec<String>) {
+        let note = format!("{} runs again, because {path} has changed", job.name());
+        if self.reruns.insert(job) {
+            notes.push(note);
+        }
+    }
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -48,33 +61,32 @@ pub(super) fn narrow(facts: &mut Facts, project: &Project, snapshot: &Snapshot) 
     facts
         .checkouts
         .retain(|path, _| facts.sources.contains_key(path));
-    let others = snapshot.services.iter().filter(|known| {
-        known.service.namespace() == project.namespace
-            && project.services.iter().all(|one| one.key != known.service)
-    });
-    let specs = project
-        .services
-        .iter()
-        .map(|one| &one.spec)
-        .chain(others.map(|known| &known.spec));
-    let written = Vec::from_iter(
-        specs
-            .flat_map(|spec| spec.own_binds())
-            .filter(|mount| !mount.read_only),
-    );
     let is_placeholder =
         |name: &String| PLACEHOLDERS.contains(&name.rsplit('/').next().unwrap_or_default());
     for (path, checkout) in &mut facts.checkouts {
-        checkout.folder.take_if(|folder| {
-            !folder.is_small()
-                || folder.files.keys().all(is_placeholder)
-                || written.iter().any(|mount| overlap(&mount.source, path))
-        });
+        match Writers::of(path, project, snapshot) {
+            Writers::Services => checkout.folder = None,
+            Writers::Jobs(_) if is_read_by_service(path, project) => {
+                // These are the results of a test on the caller's machine, and must not be served.
+                if let Some(folder) = &mut checkout.folder {
+                    folder.files.retain(|_, file| file.git != Tracking::Ignored);
+                }
+            }
+            Writers::Jobs(_) | Writers::Nobody => {}
+        }
+        checkout
+            .folder
+            .take_if(|folder| !folder.is_small() || folder.files.keys().all(is_placeholder));
         checkout
             .tracked
             .iter_mut()
             .for_each(|tracked| tracked.retain(|name, _| !is_placeholder(name)));
     }
+}
+
+fn is_read_by_service(path: &str, project: &Project) -> bool {
+    let mut specs = project.services.iter().map(|one| &one.spec);
+    specs.any(|spec| spec.job.is_none() && spec.mounts_part_of(path))
 }
 
 pub(super) struct Planner<'a> {
@@ -91,6 +103,8 @@ struct Mounted {
     whole: HostVolume,
     service: ServiceKey,
     is_guarded: bool,
+    /// Whether jobs write to it, and nothing else does.
+    is_of_jobs: bool,
 }
 
 impl Planner<'_> {
@@ -117,6 +131,10 @@ impl Planner<'_> {
                                 whole: whole.clone(),
                                 service: one.key.clone(),
                                 is_guarded: is_guarded(&one.spec, &mount.source),
+                                is_of_jobs: matches!(
+                                    Writers::of(&whole.path, project, self.snapshot),
+                                    Writers::Jobs(_)
+                                ),
                             },
                         ),
                     );
@@ -144,7 +162,8 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn offer(&self, project: &Project, whole: &HostVolume) -> PathOffer {
+    fn offer(&self, project: &Project, mounted: &Mounted) -> PathOffer {
+        let whole = &mounted.whole;
         let node = active_copy(self.snapshot, &project.namespace, &whole.name)
             .map_or(whole.origin, |copy| copy.node);
         let users = project
@@ -168,23 +187,22 @@ impl Planner<'_> {
             .tracked
             .iter_mut()
             .for_each(|tracked| tracked.retain(|name, _| is_data(name)));
+        let mut nodes = self.snapshot.nodes.iter();
+        let is_live = self.facts.sees(&whole.path) && nodes.any(|one| one.this && one.id == node);
+        // What the jobs write would make a new version after each run.
+        checkout.folder.take_if(|_| is_live && mounted.is_of_jobs);
         PathOffer {
             node,
             whole: whole.clone(),
             checkout,
-            is_live: self.facts.sees(&whole.path)
-                && self
-                    .snapshot
-                    .nodes
-                    .iter()
-                    .any(|one| one.this && one.id == node),
+            is_live,
             services: users.map(|one| one.key.name().to_owned()).collect(),
             version: None,
         }
     }
 
     fn volume(&mut self, project: &mut Project, mounted: &Mounted) -> Result<(), Refusal> {
-        let (mut offer, path) = (self.offer(project, &mounted.whole), &mounted.whole.path);
+        let (mut offer, path) = (self.offer(project, mounted), &mounted.whole.path);
         let Some(answers) = &self.facts.answers else {
             self.edits
                 .offers
@@ -207,17 +225,52 @@ impl Planner<'_> {
             .map_or(&[][..], |found| &found.unsent);
         let others = self.unused_edits(&offer, found, &answers.survey);
         self.unsent(project, (mounted, &offer), tracked, &others);
-        if let Some(found) = found.filter(|_| !answers.survey.stale.contains_key(&mounted.service))
-        {
-            self.arrived(mounted, &found.arrived);
+        if let Some(found) = found.filter(|found| !found.arrived.is_empty()) {
+            self.rerun_jobs(project, mounted, &offer);
+            let is_stale = answers.survey.stale.contains_key(&mounted.service);
+            let mut users = project.services.iter();
+            if !is_stale && users.any(|one| one.key == mounted.service && one.spec.job.is_none()) {
+                self.arrived(mounted, &found.arrived);
+            }
         }
         let changes_files = offer.version.is_some()
-            && found.is_some_and(|found| found.has_changes || !found.conflicts.is_empty());
-        for one in project
-            .services
-            .iter_mut()
-            .filter(|one| offer.services.contains(one.key.name()))
-        {
+            && found.is_some_and(|found| changes_files(mounted, &offer, found, &present));
+        self.assign_version(project, mounted, &offer, changes_files);
+        if found.is_some() && (offer.version.is_some() || offer.checkout.tracked.is_some()) {
+            self.edits.offers.push(offer);
+        }
+        Ok(())
+    }
+
+    /// Repeats the jobs that mount a folder whose tracked files have changed on its node.
+    fn rerun_jobs(&mut self, project: &Project, mounted: &Mounted, offer: &PathOffer) {
+        // A job may have written them itself, which only their times show.
+        if offer.is_live && mounted.is_of_jobs {
+            return;
+        }
+        let users = project.services.iter();
+        for job in users.filter(|one| offer.services.contains(one.key.name())) {
+            if runs_at_deploy(&job.spec) && self.snapshot.service(&job.key).is_some() {
+                self.edits
+                    .rerun(job.key.clone(), &mounted.whole.path, self.notes);
+            }
+        }
+    }
+
+    /// Names the version of the folder with which its services start. What jobs write to is data to the other services,
+    /// and restarts none of them.
+    fn assign_version(
+        &mut self,
+        project: &mut Project,
+        mounted: &Mounted,
+        offer: &PathOffer,
+        changes_files: bool,
+    ) {
+        let path = &mounted.whole.path;
+        for one in project.services.iter_mut().filter(|one| {
+            offer.services.contains(one.key.name())
+                && (!mounted.is_of_jobs || runs_at_deploy(&one.spec))
+        }) {
             let before = self
                 .snapshot
                 .service(&one.key)
@@ -240,10 +293,6 @@ impl Planner<'_> {
                 .delivered
                 .insert(path.clone(), version.to_owned());
         }
-        if found.is_some() && (offer.version.is_some() || offer.checkout.tracked.is_some()) {
-            self.edits.offers.push(offer);
-        }
-        Ok(())
     }
 
     fn node_name(&self, offer: &PathOffer) -> &str {
@@ -283,10 +332,8 @@ impl Planner<'_> {
         present: &BTreeSet<&str>,
     ) -> Option<String> {
         let (folder, path) = (offer.checkout.folder.as_ref()?, &offer.whole.path);
-        let (conflicts, changes_files) = (
-            listed(&found.conflicts),
-            found.has_changes || !found.conflicts.is_empty(),
-        );
+        let conflicts = listed(&found.conflicts);
+        let changes_files = changes_files(mounted, offer, found, present);
         let message = format!(
             "the deploy would replace {conflicts} in {path}, where the node has content of its own, and keep that aside"
         );
@@ -306,7 +353,7 @@ impl Planner<'_> {
                 risk.needing_consent("to keep the node's change, deploy in the project's home on that node, or fetch the files with `dunlin cp` and deploy them unchanged"),
             );
         }
-        if !found.staying.is_empty() {
+        if !found.staying.is_empty() && (changes_files || !mounted.is_of_jobs) {
             self.notes.push(format!(
                 "{path} keeps the node's own {}",
                 listed(&found.staying)
@@ -353,6 +400,19 @@ impl Planner<'_> {
             .map(str::to_owned)
             .collect()
     }
+}
+
+/// Whether a delivery would change the folder. It is no change that a job has moved or deleted a file of its version.
+fn changes_files(
+    mounted: &Mounted,
+    offer: &PathOffer,
+    found: &PathComparison,
+    present: &BTreeSet<&str>,
+) -> bool {
+    let mut folder = offer.checkout.folder.iter();
+    let is_delivered = mounted.is_of_jobs
+        && folder.any(|folder| present.iter().any(|version| folder.is_version(version)));
+    found.has_changes && !is_delivered || !found.conflicts.is_empty()
 }
 
 fn listed(names: &[String]) -> String {

@@ -153,7 +153,8 @@ impl<'a> Places<'a> {
                 && self.facts.can_seed
                 && let Ok(volume) = VolumeId::new(&self.namespace, &name, None)
             {
-                seeds.extend(self.seed(volume, path, origin, notes));
+                let is_written = users.iter().any(|(_, mount)| !mount.read_only);
+                seeds.extend(self.seed(volume, path, origin, is_written, notes));
             }
             self.mark(project, &HostVolume::new(path, is_file, origin));
         }
@@ -166,12 +167,14 @@ impl<'a> Places<'a> {
         volume: VolumeId,
         path: &str,
         node: NodeId,
+        is_written: bool,
         notes: &mut Vec<String>,
     ) -> Option<Seed> {
         let local = self.facts.local(path);
         let is_sent = match self.facts.at(path) {
             Some(OnDisk::File(_) | OnDisk::LargeFile) => true,
-            Some(OnDisk::Folder) if !self.facts.delivers(path) => {
+            // A delivery alone would give the files to root, and a job of another user could not write there.
+            Some(OnDisk::Folder) if is_written || !self.facts.delivers(path) => {
                 let tracked = self
                     .facts
                     .checkouts
@@ -179,11 +182,16 @@ impl<'a> Places<'a> {
                     .and_then(|own| own.tracked.as_ref());
                 // A folder may have links, and is not enclosed before a service mounts it.
                 let is_sent = tracked.is_some_and(|all| !all.is_empty()) && !self.facts.is_confined;
-                notes.push(if is_sent {
-                    format!("of {local}, only the files that git tracks are sent, and only this time")
+                let note = if is_sent {
+                    format!(
+                        "of {local}, only the files that git tracks are sent, and only this time"
+                    )
                 } else {
-                    format!("warning: the files in {local} are not sent; to upload them, stop the project after this deploy and run `dunlin volume import --force {volume}`")
-                });
+                    format!(
+                        "warning: the files in {local} are not sent; to upload them, stop the project after this deploy and run `dunlin volume import --force {volume}`"
+                    )
+                };
+                notes.extend((!self.facts.delivers(path)).then_some(note));
                 is_sent
             }
             Some(OnDisk::Folder | OnDisk::EmptyFolder | OnDisk::Missing | OnDisk::Other) | None => {
@@ -247,7 +255,8 @@ impl<'a> Places<'a> {
 
     /// Whether the path is a file; `None` if it does not become a volume. `is_here` is whether its node is the caller's.
     fn kind(&self, path: &str, users: &[User<'_>], is_here: bool, is_asked: bool) -> Option<bool> {
-        if self.facts.delivers(path) {
+        let is_written = users.iter().any(|(_, mount)| !mount.read_only);
+        if self.facts.delivers(path) && !is_written {
             return Some(false);
         }
         let is_local = self.facts.sees(path) && is_here;
@@ -262,7 +271,6 @@ impl<'a> Places<'a> {
                 .all(|known| !known.spec.mounts_part_of(path));
             return (is_asked || is_new && self.standby.is_some()).then_some(is_file);
         }
-        let is_written = users.iter().any(|(_, mount)| !mount.read_only);
         match self.facts.at(path) {
             Some(OnDisk::File(_) | OnDisk::LargeFile) => Some(true),
             // The deploy is refused for these.

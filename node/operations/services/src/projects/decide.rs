@@ -285,6 +285,7 @@ fn as_rollback(deployment: &mut Outcome, services: &BTreeSet<ServiceKey>, snapsh
     deployment.hooks = None;
     let services = &mut deployment.request.services;
     dunlin_deploy::skip_hooks(services, snapshot);
+    dunlin_deploy::reruns::cancel(services, snapshot);
     deployment
         .notes
         .extend(dunlin_deploy::hold_jobs(services, snapshot));
