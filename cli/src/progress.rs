@@ -21,7 +21,7 @@ use dunlin_state::model::ServiceKey;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use self::crashes::Crashes;
+use self::crashes::{Crashes, Next};
 use self::display::{Display, Line};
 pub(crate) use self::target::Target;
 use crate::context::Context;
@@ -334,19 +334,25 @@ impl<'t> Watch<'t> {
         Ok(true)
     }
 
-    /// Like `check_halted`, for programs that exit right after starting and for updates that cannot start.
+    /// Like `check_halted`, for programs that exit right after starting or never pass their health checks, and for updates
+    /// that cannot start.
     async fn check_crashes(&mut self, context: &mut Context) -> Result<bool, Failure> {
         if self.away_since.is_some() {
             return Ok(false);
         }
         let missing = self.targets.iter().filter(|t| !self.is_reached(t));
-        let missing: Vec<&ServiceKey> = missing.map(|target| &target.service).collect();
+        let missing: Vec<&Target> = missing.collect();
         let crashes = self.crashes.look(&missing, context).await;
         for (service, crash) in &crashes {
             let name = context.display(service);
             context
                 .out
                 .note(format!("{name}: {}", printable(&crash.why)))?;
+            if crash.next == Next::Check {
+                for line in crashes::last_lines(service, context).await {
+                    context.out.note(format!("  | {}", printable(&line)))?;
+                }
+            }
             let target = self.targets.iter().find(|t| t.service == *service);
             let back = target.map(|t| t.way_back(context)).unwrap_or_default();
             context.out.note(crash.next.hint(&name, &back))?;

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use dunlin_api::{Replica, ReplicaQuery};
+use dunlin_api::{LogQuery, LogRecord, Replica, ReplicaQuery};
 use dunlin_state::model::{Health, Phase, Phrase, ServiceKey};
 use tokio::time::Instant;
 
+use super::Target;
 use crate::context::Context;
 
 /// The interval of polling replicas; progress is polled more often.
@@ -13,6 +14,16 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// How long the failures must last: a program may just be waiting for its database, or a registry may be busy.
 const PATIENCE: Duration = Duration::from_secs(8);
+
+/// How long a health check must go on failing after it has used up its retries. Many files allow a first start too
+/// little time, and their programs come up a moment later.
+const CHECK_PATIENCE: Duration = Duration::from_secs(30);
+
+/// How many lines of an unhealthy program's log are shown: enough for the end of a traceback.
+const LOG_LINES: u32 = 10;
+
+/// How long a node may take to send them.
+const LOG_WITHIN: Duration = Duration::from_secs(5);
 
 /// How many lines of a failed program's last output are shown.
 const LINES: usize = 2;
@@ -40,7 +51,7 @@ pub(super) enum Next {
     Leave,
     /// The old version keeps running, and the new one starts once its requirements are available.
     Update,
-    /// The program runs on, and the services that depend on it wait for its health check.
+    /// The program runs on without traffic, and the services that depend on it wait for its health check.
     Check,
 }
 
@@ -55,7 +66,7 @@ impl Next {
                 "its restart policy does not restart it; `dunlin logs {name}` shows all that it wrote"
             ),
             Self::Check => format!(
-                "the services that depend on it start once its check passes; see `dunlin logs {name}`"
+                "it keeps running, and becomes ready once its check passes; see `dunlin logs {name}`"
             ),
             Self::Update => {
                 format!("{name} was not stopped; {back} ends the attempts")
@@ -68,7 +79,7 @@ impl Crashes {
     /// Why these services will not become up to date by themselves. Empty while any of them still may.
     pub(super) async fn look(
         &mut self,
-        services: &[&ServiceKey],
+        targets: &[&Target],
         context: &Context,
     ) -> Vec<(ServiceKey, Crash)> {
         if self.looked.is_some_and(|at| at.elapsed() < LOOK_EVERY) {
@@ -76,7 +87,8 @@ impl Crashes {
         }
         self.looked = Some(Instant::now());
         let (client, mut found, mut awaited) = (&context.client, Vec::new(), Vec::new());
-        for service in services {
+        let services: Vec<&ServiceKey> = targets.iter().map(|target| &target.service).collect();
+        for service in &services {
             let query = ReplicaQuery {
                 service: Some((*service).clone()),
                 ..ReplicaQuery::default()
@@ -85,9 +97,7 @@ impl Crashes {
             let Ok(list) = client.replicas(&query).await else {
                 return Vec::new();
             };
-            if let Some(crash) = crash(&list.replicas)
-                .or_else(|| unhealthy(&list.replicas).filter(|_| context.is_compose))
-            {
+            if let Some(crash) = crash(&list.replicas).or_else(|| unhealthy(&list.replicas)) {
                 found.push(((*service).clone(), crash));
                 continue;
             }
@@ -109,11 +119,16 @@ impl Crashes {
                 return Vec::new();
             }
         }
-        if found.is_empty()
-            || found
-                .iter()
-                .any(|(service, crash)| crash.next == Next::Check && !awaited.contains(service))
-        {
+        // Docker Compose gives up on an unhealthy dependency at once.
+        let slow_checks: Vec<&ServiceKey> = found
+            .iter()
+            .filter(|(_, crash)| crash.next == Next::Check)
+            .map(|(service, _)| service)
+            .filter(|service| !(context.is_compose && awaited.contains(service)))
+            .collect();
+        let is_on_trial =
+            |target: &&Target| target.is_update() && slow_checks.contains(&&target.service);
+        if found.is_empty() || targets.iter().any(is_on_trial) {
             self.since = None;
             return Vec::new();
         }
@@ -121,19 +136,50 @@ impl Crashes {
             return found;
         }
         let since = *self.since.get_or_insert_with(Instant::now);
-        match since.elapsed() >= PATIENCE {
-            true => found,
-            false => Vec::new(),
+        let patience = if slow_checks.is_empty() {
+            PATIENCE
+        } else {
+            CHECK_PATIENCE
+        };
+        if since.elapsed() >= patience {
+            found
+        } else {
+            Vec::new()
         }
     }
 }
 
-/// Docker Compose gives up on a dependency once its health check has used up its retries.
+/// The end of a running program's log. It is empty if the user may not read logs, or the node does not answer.
+pub(super) async fn last_lines(service: &ServiceKey, context: &Context) -> Vec<String> {
+    let query = LogQuery {
+        tail: Some(LOG_LINES),
+        ..LogQuery::default()
+    };
+    let mut lines = Vec::new();
+    let read = async {
+        let mut records = context.client.logs(service, &query).await.ok()?;
+        while let Some(record) = records.next().await.ok()? {
+            if let LogRecord::Line { text, .. } = record {
+                lines.push(text);
+            }
+        }
+        Some(())
+    };
+    let _partial = tokio::time::timeout(LOG_WITHIN, read).await;
+    // Each replica has sent its own.
+    lines.split_off(lines.len().saturating_sub(LOG_LINES as usize))
+}
+
+/// Whether the health check of each replica has used up its retries.
 fn unhealthy(replicas: &[Replica]) -> Option<Crash> {
     let is_unhealthy =
         |replica: &Replica| !replica.ready && replica.health == Some(Health::Unhealthy);
-    (!replicas.is_empty() && replicas.iter().all(is_unhealthy)).then(|| Crash {
-        why: "it is unhealthy".to_owned(),
+    let why = match &replicas.first()?.message {
+        Some(message) => format!("it is unhealthy: {message}"),
+        None => "it is unhealthy".to_owned(),
+    };
+    replicas.iter().all(is_unhealthy).then_some(Crash {
+        why,
         next: Next::Check,
     })
 }

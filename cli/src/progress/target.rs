@@ -12,6 +12,8 @@ pub(crate) struct Target {
     pub(super) wanted: Option<u32>,
     pub(super) started: bool,
     pub(super) is_new: bool,
+    /// The revision that a deploy has found.
+    found: Option<String>,
     pub(super) is_rollback: bool,
     is_restart: bool,
 }
@@ -25,6 +27,7 @@ impl Target {
             wanted: None,
             started: false,
             is_new: false,
+            found: None,
             is_rollback: false,
             is_restart: false,
         }
@@ -75,11 +78,14 @@ impl Target {
     /// Marks the service as new unless the cluster had it before the change.
     #[must_use]
     pub(crate) fn new_unless_in(mut self, request: &dunlin_api::DeployRequest) -> Self {
-        self.is_new = request
-            .decided_on
-            .get(&self.service)
-            .is_none_or(Option::is_none);
+        self.found = request.decided_on.get(&self.service).cloned().flatten();
+        self.is_new = self.found.is_none();
         self
+    }
+
+    /// Whether the command has begun an update. The cluster then ends it if it fails.
+    pub(super) fn is_update(&self) -> bool {
+        !self.is_new && self.revision.is_some() && self.revision != self.found
     }
 
     /// Why the target will not be reached, if that is known. A halted or undone rollout matters to a deploy, but not to

@@ -20,6 +20,7 @@
 
 mod addresses;
 mod adopt;
+mod boot_order;
 mod checks;
 mod decision;
 mod defer;
@@ -59,6 +60,7 @@ use super::surroundings::Surroundings;
 use crate::cluster::volumes::files;
 use crate::io::{Running, WorkloadId};
 use crate::placement::Meter;
+use boot_order::BootOrder;
 pub(crate) use decision::{done, forbids_update, is_closed, unwanted};
 pub(super) use end::{End, cut_words, remove};
 use health::{Monitor, Plan};
@@ -111,6 +113,7 @@ pub(crate) struct LocalReplica {
     given_to: Option<String>,
     /// Until when its first start waits for job outputs that it could do without.
     outputs_until: Option<u64>,
+    boot_order: BootOrder,
     /// Until when it waits for voters to record which data is authoritative.
     confirmation_until: Option<u64>,
     /// Whether the end of its run is recorded in desired state.
@@ -233,6 +236,7 @@ impl LocalReplica {
             waits_for_volume: false,
             given_to: None,
             outputs_until: None,
+            boot_order: BootOrder::Over,
             confirmation_until: None,
             is_recorded: false,
             moving: false,
@@ -292,6 +296,7 @@ impl LocalReplica {
             },
             monitor_ms: spec.map_or(0, |spec| spec.update.monitor_ms),
             given_to: (claim.phase != Phase::Claimed).then(|| claim.revision.clone()),
+            boot_order: BootOrder::Due,
             moving: claim.moved_from.is_some() && claim.phase != Phase::Running,
             ..Self::of(claim, spec.map(Arc::clone), stage)
         }

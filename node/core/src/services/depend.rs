@@ -9,6 +9,9 @@
 //! no running replica is stopped because a dependency fails later, a replica of a dead node is replaced regardless, and
 //! a rolling update either waits with all its old replicas or goes through.
 //!
+//! While a dependency is being updated, a new revision waits for the dependency's new one ([`updates`]). After a boot,
+//! a replica waits once more, but only for a while ([`boot`]).
+//!
 //! There is no polling: the claims of dependencies are indexed on the nodes that need them, and when a condition
 //! changes, the services that wait for it are re-evaluated.
 
@@ -23,11 +26,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Cluster, ClusterView};
 
+mod boot;
 mod dependents;
 mod instants;
 #[cfg(test)]
 mod tests;
+mod updates;
 
+pub(crate) use boot::Prospect;
 pub(crate) use dependents::Dependents;
 pub(crate) use instants::awaited_run;
 
@@ -56,12 +62,31 @@ pub(crate) struct Conditions {
     healthy: bool,
     completed: bool,
     rolled_out: bool,
+    /// The first two for the newest revision alone.
+    newest_started: bool,
+    newest_healthy: bool,
+    /// Changes with all that decides whether only the newest revision counts, and whether it has failed.
+    update: UpdateStage,
     /// Whether a condition that does not hold now never will.
     failed: bool,
     /// The recorded times of its last run's start and end. Runs scheduled for the same time wait for these.
     runs: (Option<u64>, Option<u64>),
     /// Changes when a requested run ends, whatever the clock of the recording node says.
     asked: usize,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+struct UpdateStage {
+    is_coming: bool,
+    is_paused: bool,
+    has_failed: bool,
+}
+
+/// The replicas that can meet a condition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Revisions {
+    Any,
+    Newest,
 }
 
 #[derive(Clone, Copy)]
@@ -119,8 +144,20 @@ impl<'a> Gate<'a> {
 
     /// The state of a dependency for this service or run.
     pub(crate) fn state_for(&self, waiting: &Service, dependency: &Dependency) -> State {
-        instants::state(self.desired, waiting, dependency)
-            .unwrap_or_else(|| self.state(&dependency.service, dependency.condition))
+        let key = &dependency.service;
+        let condition = dependency.condition;
+        instants::state(self.desired, waiting, dependency).unwrap_or_else(|| {
+            let known = self.desired.services.get(key);
+            let only_newest = boot::is_of_replicas(condition)
+                && known.is_some_and(|known| {
+                    updates::needs_newest(waiting, known, &self.counted_claims(key))
+                });
+            if only_newest {
+                self.state_of(key, condition, Revisions::Newest)
+            } else {
+                self.state(key, condition)
+            }
+        })
     }
 
     fn unmet(&self, waiting: &Service, dependency: &Dependency) -> Option<Wait> {
@@ -147,7 +184,17 @@ impl<'a> Gate<'a> {
         let healthy = self.state(key, Condition::ServiceHealthy);
         let completed = self.state(key, Condition::ServiceCompletedSuccessfully);
         let failed = |state: &State| matches!(state, State::Failed(_));
+        let newest = |condition| self.state_of(key, condition, Revisions::Newest);
+        let newest_healthy = newest(Condition::ServiceHealthy);
+        let known = self.desired.services.get(key);
         Conditions {
+            newest_started: newest(Condition::ServiceStarted) == State::Met,
+            newest_healthy: newest_healthy == State::Met,
+            update: known.map_or_else(UpdateStage::default, |known| UpdateStage {
+                is_coming: updates::is_coming(known, &self.counted_claims(key)),
+                is_paused: known.rollout.paused,
+                has_failed: failed(&newest_healthy),
+            }),
             started: started == State::Met,
             healthy: healthy == State::Met,
             completed: completed == State::Met,
@@ -170,6 +217,10 @@ impl<'a> Gate<'a> {
     }
 
     pub(crate) fn state(&self, key: &ServiceKey, condition: Condition) -> State {
+        self.state_of(key, condition, Revisions::Any)
+    }
+
+    fn state_of(&self, key: &ServiceKey, condition: Condition, revisions: Revisions) -> State {
         let Some(service) = self.desired.services.get(key) else {
             return State::Failed("there is no such service".to_owned());
         };
@@ -185,12 +236,8 @@ impl<'a> Gate<'a> {
         if service.spec.mode == Mode::Replicated && service.wanted_replicas() == 0 {
             return State::Waiting("it has no replicas".to_owned());
         }
-        let claims = self.cluster.all_claims(key);
-        let claims: Vec<&Claim> = claims
-            .into_iter()
-            .filter(|(node, _)| self.counts(*node))
-            .map(|(_, claim)| claim)
-            .collect();
+        let mut claims = self.counted_claims(key);
+        claims.retain(|claim| revisions == Revisions::Any || claim.revision == service.revision);
         let lives = |claim: &&&Claim| claim.phase == Phase::Running;
         let ended = |claim: &&&Claim| claim.phase == Phase::Completed;
         let has_ended = || recorded(service).next().is_some();
@@ -205,6 +252,11 @@ impl<'a> Gate<'a> {
         if met {
             return State::Met;
         }
+        if revisions == Revisions::Newest
+            && let Some(state) = updates::unmet(service, &claims)
+        {
+            return state;
+        }
         let message = claims.iter().find_map(|claim| claim.message.clone());
         let text = message.unwrap_or_else(|| {
             let text = match claims.first() {
@@ -218,6 +270,14 @@ impl<'a> Gate<'a> {
             return State::Failed(text);
         }
         State::Waiting(text)
+    }
+
+    fn counted_claims<'k>(&'k self, key: &'k ServiceKey) -> Vec<&'k Claim> {
+        let claims = self.cluster.all_claims(key).into_iter();
+        claims
+            .filter(|(node, _)| self.counts(*node))
+            .map(|(_, claim)| claim)
+            .collect()
     }
 
     fn counts(&self, node: NodeId) -> bool {

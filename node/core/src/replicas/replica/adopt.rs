@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use dunlin_state::model::{ExitReport, Phase, RunId};
 
+use super::boot_order::BootOrder;
 use super::{End, LocalReplica, Next, Stage, Surroundings, Then, remove, stop_stray};
 use crate::cluster::ClusterView;
 use crate::io::{Adopted, Outbox, RuntimeCommand, WorkloadId};
@@ -66,6 +67,7 @@ impl LocalReplica {
             self.exited_unseen(End { exit, outputs }, around);
             return Next::Nothing;
         }
+        self.boot_order = BootOrder::Over;
         let started_at = self.claim.started_at;
         self.confirm_addresses(&running, around);
         self.set_running(running, around.now.wall, around.now.mono);

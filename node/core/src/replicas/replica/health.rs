@@ -11,8 +11,8 @@
 //!   the routes.
 //! - Until the first success, probes are frequent, so that a replica is ready as early as possible. Their failures
 //!   count only from the time at which Docker's own schedule would have counted `retries` of them: after
-//!   `start_period + retries * interval`. The failure reason is reported sooner, so that `deploy` can show why the
-//!   replica is not ready.
+//!   `start_period + retries * (interval + the time that a probe takes)`. The reason is reported sooner, so that `deploy`
+//!   can show why the replica is not ready.
 //! - A failing restart check stops the attempt once, and only if the check has passed before. Otherwise a database that
 //!   initialises for minutes would never finish, and would be damaged each time. The restart policy decides what
 //!   follows, and with which delay.
@@ -119,6 +119,8 @@ struct Check {
     /// True until the first probe succeeds.
     starting: bool,
     delay: u64,
+    /// The most milliseconds that a failed probe has taken, up to its timeout.
+    slowest: u64,
     successes: u32,
     failures: u32,
     passing: bool,
@@ -265,19 +267,28 @@ impl Monitor {
             .any(|check| check.role == Role::Startup && !check.passing)
     }
 
+    fn all_checks(&self) -> impl Iterator<Item = &Check> {
+        let sidecars = self.sidecars.iter();
+        let of_sidecars = sidecars.flat_map(|sidecar| &sidecar.checks.checks);
+        self.checks.iter().chain(of_sidecars)
+    }
+
+    /// The latest time at which a defined check could use up its retries; `None` without one, or if one has done so.
+    pub(crate) fn allowed_until(&self) -> Option<u64> {
+        let defined = || {
+            let all = self.all_checks();
+            all.filter(|check| !check.pace.once || check.role == Role::Startup)
+        };
+        if defined().any(|check| check.failing) {
+            return None;
+        }
+        let longest = defined().map(|check| check.pace.longest_start()).max()?;
+        Some(self.since.saturating_add(longest))
+    }
+
     /// The combined result of the explicitly defined checks; `None` if there are none.
     pub(crate) fn health(&self) -> Option<Health> {
-        let of_sidecars = || {
-            self.sidecars
-                .iter()
-                .flat_map(|sidecar| &sidecar.checks.checks)
-        };
-        let defined = || {
-            self.checks
-                .iter()
-                .chain(of_sidecars())
-                .filter(|check| !check.pace.once)
-        };
+        let defined = || self.all_checks().filter(|check| !check.pace.once);
         defined().next()?;
         Some(if defined().any(|check| check.failing) {
             Health::Unhealthy
@@ -405,9 +416,9 @@ impl Monitor {
             return Verdict::Same;
         };
         // Ignore the answer to an earlier probe.
-        if check.seq != seq || !matches!(check.next, Next::Asked(_)) {
+        let Some(asked) = check.asked_at().filter(|_| check.seq == seq) else {
             return Verdict::Same;
-        }
+        };
         let only_reports = holds_data && check.pace.origin != Origin::Named;
         let (unwell, reported) = match result {
             Ok(()) => {
@@ -416,7 +427,7 @@ impl Monitor {
             }
             Err(reason) => {
                 let age = now.saturating_sub(since);
-                let is_unwell = check.fail(age, only_reports);
+                let is_unwell = check.fail(age, now.saturating_sub(asked), only_reports);
                 // A guessed port that never opens is not a failure.
                 let is_missed = !(check.starting && check.pace.is_guess());
                 let unwell = (is_unwell && is_missed).then_some(reason);
@@ -434,7 +445,7 @@ impl Monitor {
             return Verdict::Dead(check.pace.complain(reason));
         }
         check.complains = reported.is_some();
-        let complaint = reported.map(|reason| check.pace.complain(reason));
+        let complaint = reported.map(|reason| check.complain(reason));
         // Prefer the reason that blocks traffic. Of two checks that fail alternately report only one, or a new message
         // would be gossiped every second.
         let passed_over = check.is_passed_over();
@@ -467,6 +478,7 @@ impl Check {
             seq: 0,
             starting: true,
             delay: FIRST_DELAY_MS,
+            slowest: 0,
             successes: 0,
             failures: 0,
             passing: false,
@@ -510,9 +522,24 @@ impl Check {
         self.failing &= !self.passing;
     }
 
+    fn asked_at(&self) -> Option<u64> {
+        match self.next {
+            Next::Asked(at) => Some(at),
+            Next::Due(_) | Next::Done => None,
+        }
+    }
+
+    fn complain(&self, reason: &str) -> String {
+        if self.failing {
+            self.pace.complain(reason)
+        } else {
+            Pace::not_passed_yet(reason)
+        }
+    }
+
     /// Records a failure `age` milliseconds after the start, which may block traffic unless the check `only_reports`.
-    /// Returns whether the replica is unhealthy.
-    fn fail(&mut self, age: u64, only_reports: bool) -> bool {
+    /// The probe `took` some milliseconds. Returns whether the replica is unhealthy.
+    fn fail(&mut self, age: u64, took: u64, only_reports: bool) -> bool {
         self.successes = 0;
         if self.starting {
             self.pace.try_next_port(age);
@@ -520,7 +547,11 @@ impl Check {
             let may_wait = self.pace.is_strict
                 && self.role == Role::Traffic
                 && age < super::trial::POD_DEADLINE_MS;
-            self.failing |= age >= self.pace.start_patience() && !may_wait;
+            // Docker begins an interval when a probe ends. Kubernetes does not, and the port's check is Dunlin's own.
+            if !self.pace.is_strict && !self.pace.once {
+                self.slowest = self.slowest.max(took.min(self.pace.timeout_ms));
+            }
+            self.failing |= age >= self.pace.start_patience(self.slowest) && !may_wait;
             return self.failing;
         }
         self.failures = self.failures.saturating_add(1);

@@ -10,8 +10,8 @@ use super::{LocalReplica, Stage, Surroundings, Then};
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 
-/// Milliseconds that a moving replica has to become ready, including fetching its image. A replica that takes longer is
-/// better left where it is.
+/// Milliseconds that a moving replica has to become ready, including fetching its image, unless its health check allows
+/// more. A replica that takes longer is better left where it is.
 const PATIENCE_MS: u64 = 120_000;
 
 impl LocalReplica {
@@ -94,7 +94,7 @@ impl LocalReplica {
             self.moving = false;
             self.move_until = None;
         } else if self.move_until.is_some_and(|until| until <= now) {
-            self.move_until = None;
+            self.move_until = self.allowed_until().filter(|until| *until > now);
             around.revisit(&self.claim.slot, now);
         }
     }

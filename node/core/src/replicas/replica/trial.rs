@@ -9,7 +9,7 @@ use crate::services::rollout::fallback::PROBATION_MS;
 use crate::services::rollout::{Rollout, sites};
 
 /// Milliseconds within which a replica has to become ready, beyond the start period of its health check. They count
-/// from its first start, or from the last progress of its image.
+/// from its first start, or from the last progress of its image. A check with retries left prolongs them.
 const DEADLINE_MS: u64 = 120_000;
 
 /// The same for pods, as in Kubernetes. Init containers count too.
@@ -172,9 +172,18 @@ impl LocalReplica {
                 let is_pod = self.spec.as_ref().is_some_and(|spec| spec.pod.is_some());
                 let deadline = if is_pod { POD_DEADLINE_MS } else { DEADLINE_MS };
                 let patience = deadline.saturating_add(period.unwrap_or(0));
-                self.trial_since.map(|at| at.saturating_add(patience))
+                let deadline = self.trial_since?.saturating_add(patience);
+                Some(deadline.max(self.allowed_until().unwrap_or(0)))
             }
             (Trial::Failed(_), _) => None,
+        }
+    }
+
+    /// Until when the health checks of the running attempt allow it to start. `None` once one has used up its retries.
+    pub(super) fn allowed_until(&self) -> Option<u64> {
+        match &self.stage {
+            Stage::Running { health, .. } => health.allowed_until(),
+            _ => None,
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The prerequisites that can delay the start of a held slot: votes, files, job outputs, volumes and a responsive
-//! container engine.
+//! The prerequisites that can delay the start of a held slot: votes, files, job outputs, volumes, a responsive
+//! container engine, and after a boot its dependencies.
 //!
 //! The claim stays, reports what it waits for, and is rechecked periodically and whenever an event reports a change. If
 //! another node has taken the slot meanwhile, the order of claims decides as usual.
@@ -65,6 +65,7 @@ impl LocalReplica {
             || self.awaits_turn(around)
             || self.awaits_earlier_revision(around)
             || self.waits_for_engine(around)
+            || self.awaits_boot_order(around)
     }
 
     pub(super) fn wait(&mut self, why: &str, at: u64) {

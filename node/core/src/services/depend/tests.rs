@@ -1,5 +1,7 @@
 //! Services that wait for each other, in a cluster of nodes.
 
+mod order;
+
 use dunlin_state::model::{Condition, Dependency, Resources, ServiceSpec};
 
 use crate::engine::controller::tests::test_cluster::{TestCluster, key, node_id, process_spec};

@@ -11,6 +11,7 @@ use super::Rollout;
 use super::sites::Pace;
 use crate::cluster::ClusterView;
 use crate::io::{Outbox, Request};
+use crate::services::depend::Gate;
 use crate::services::turns::{PROPOSE_AGAIN_MS, Turns};
 
 /// Milliseconds from the completion of a rollout until that is written. A user who deploys specifications back to back
@@ -77,6 +78,12 @@ impl Steering {
             _ => (0, PROPOSE_AGAIN_MS),
         };
         if self.turns.has_come(key, rest, again, &view.cluster, now) {
+            if let RolloutChange::Pause { reason } | RolloutChange::Rollback { reason } = &change {
+                let why = reason.as_deref().unwrap_or("no reason was recorded");
+                for pause in Gate::of(view).pause_waiting(key, why) {
+                    out.push(Request::Propose(pause));
+                }
+            }
             let command = Command::Rollout {
                 service: key.clone(),
                 revision: Some(service.revision.clone()),

@@ -135,11 +135,19 @@ impl Pace {
         }
     }
 
-    /// Milliseconds after the start from which a replica that has never been healthy counts as unhealthy.
-    pub(super) fn start_patience(&self) -> u64 {
-        let retries = u64::from(self.retries);
+    /// Milliseconds after the start from which a replica that has never been healthy counts as unhealthy, if a probe
+    /// takes `probe_ms`.
+    pub(super) fn start_patience(&self, probe_ms: u64) -> u64 {
+        let each = self.interval_ms.saturating_add(probe_ms);
         self.start_period_ms
-            .saturating_add(self.interval_ms.saturating_mul(retries))
+            .saturating_add(each.saturating_mul(u64::from(self.retries)))
+    }
+
+    /// Milliseconds after the start by which the check has passed or failed, even if each probe times out.
+    pub(super) fn longest_start(&self) -> u64 {
+        self.start_patience(self.timeout_ms)
+            .saturating_add(self.start_interval_ms)
+            .saturating_add(self.timeout_ms)
     }
 
     /// A check that any of these undeclared ports accepts connections.
@@ -194,6 +202,11 @@ impl Pace {
             Test::Http(_) | Test::Exec(_) => self.origin != Origin::Image,
             Test::Tcp(_) | Test::Open(_) | Test::InTurn(_) | Test::Sidecar(..) => self.is_strict,
         }
+    }
+
+    /// Why a replica is not ready while the failures of its check do not count yet.
+    pub(super) fn not_passed_yet(reason: &str) -> String {
+        format!("starting, and its health check has not passed yet: {reason:.MAX_COMPLAINT$}")
     }
 
     pub(super) fn complain(&self, reason: &str) -> String {

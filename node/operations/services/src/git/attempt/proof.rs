@@ -81,14 +81,17 @@ fn look(engine: &Engine, written: &BTreeMap<ServiceKey, String>) -> Result<Vec<P
     let pending = views::progress(engine, |key| open.contains(&key))
         .into_iter()
         .filter(|one| !(one.converged && one.proven));
-    let pending = Vec::from_iter(pending.map(|one| {
+    let pending: Vec<_> = pending.collect();
+    // The health check sets its own limit, also for the services that wait for this one.
+    let is_starting = pending.iter().any(|one| one.starting);
+    let pending = Vec::from_iter(pending.into_iter().map(|one| {
         let service = &engine.desired().services[&one.service];
         Pending {
             fetched_at: comparer.compare(&one.service, service).fetched_at,
             patience: match (one.halted.is_some(), one.stuck.is_some()) {
                 (true, _) => 4 * LOOK,
                 (_, true) => STUCK,
-                _ if has_run => JOB_PATIENCE,
+                _ if has_run || is_starting => JOB_PATIENCE,
                 _ => PATIENCE + Duration::from_millis(service.monitor_ms()),
             },
             counts: format!(
