@@ -25,7 +25,7 @@ def compose() -> str:
 def test_daily_work(engine: str, compose: str) -> None:
     """a few drawn days of work give the same results as under Docker Compose"""
     # Together these draw each kind of step, edit and service, each flag of `up`, a laptop, and a run on the other node.
-    judge(seeds(3, 11, 99, 133, 170), compose)
+    judge(seeds(12, 26, 117, 163, 170), compose)
 
 
 @pytest.mark.nightly

@@ -79,6 +79,7 @@ def draw_project(chance: random.Random, seed: int) -> Project:
             port=10_000 + seed % 5_000 * 4 + number if has_port else None,
             route=None if has_port else f"{server}.{name}.test",
             waits=waits,
+            needs_first=number > 0 and chance.random() < 0.3,
             is_on_other_node=not waits and chance.random() < 0.5,
             has_profile=server == PROFILE,
         )

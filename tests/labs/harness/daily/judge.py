@@ -86,12 +86,15 @@ def has_failed(result: Result) -> bool:
 
 def take(step: Step, before: Answers, compose: Compose, dunlin: Dunlin, record: Record) -> Answers | None:
     """Returns what serves after the step, or `None` if the sides have parted because Dunlin has changed nothing."""
+    revisions = dunlin.revisions()
     expected, seen = at_once(lambda: compose.take(step), lambda: dunlin.take(step))
     record.transcript += [f"--- Compose\n{compose.said}", f"--- Dunlin\n{dunlin.said}"]
     record.taken[step.kind] += 1
     after = compose.answers(step.project)
     if has_failed(seen):
-        require_answers("the command failed after it had changed something", dunlin, step, before, set())
+        problem = "the command failed after it had changed something"
+        assert dunlin.revisions() == revisions, f"{problem}\n  from {revisions}\n  to   {dunlin.revisions()}"
+        require_answers(problem, dunlin, step, before, set())
         if has_failed(expected):
             assert before, "the project does not start under Compose"
             return after if after == before else None

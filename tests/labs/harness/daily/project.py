@@ -31,6 +31,7 @@ class Service:
     port: int | None = None
     route: str | None = None
     waits: bool = False
+    needs_first: bool = False
     is_on_other_node: bool = False
     has_profile: bool = False
 
@@ -39,6 +40,7 @@ class Service:
             f"port {self.port}": self.port,
             f"route {self.route}": self.route,
             f"waits for {JOB}": self.waits,
+            "needs the first": self.needs_first,
             "on b": self.is_on_other_node,
             f"profile {PROFILE}": self.has_profile,
         }
@@ -91,8 +93,12 @@ class Project:
             "deploy": {"update_config": {"monitor": "1ms"}} | placement,
             "x-dunlin": {"stop_delay": "0s"} | routes,
         }
+        needs = {self.servers[0].name: {"condition": "service_started"}} if service.needs_first else {}
         if service.waits:
-            entry |= {"volumes": ["db:/db"], "depends_on": {JOB: {"condition": "service_completed_successfully"}}}
+            entry["volumes"] = ["db:/db"]
+            needs[JOB] = {"condition": "service_completed_successfully"}
+        if needs:
+            entry["depends_on"] = needs
         if service.has_profile:
             entry["profiles"] = [PROFILE]
         return entry

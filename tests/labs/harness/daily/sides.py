@@ -1,6 +1,7 @@
 """The two sides: each edits its checkout, runs a step's command, and asks the application what serves."""
 
 import http.client
+import json
 import re
 import subprocess
 import time
@@ -145,6 +146,11 @@ class Dunlin(Side):
 
     def answers(self, project: Project, node: Host) -> Answers:
         return {address(service): ask(node, service.port or 80, service) for service in project.servers}
+
+    def revisions(self) -> dict[str, str]:
+        """Shows a change that does not serve yet."""
+        listed = json.loads(self.node.ask("--namespace", self.name, "ls", "--json"))
+        return {each["service"]: each["revision"] for each in listed}
 
     def remove(self) -> None:
         self.call(self.client, [*self.program, "down", self.name, "--volumes", "--now", "--yes", "--detach"])

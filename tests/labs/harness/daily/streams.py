@@ -44,9 +44,11 @@ class Program:
 
 def marked(output: bytes) -> bytes:
     """The program's part with its marks, or what has arrived of it."""
-    _, begin, rest = output.partition(BEGIN.encode())
-    inner, end, _ = rest.partition(END.encode())
-    return begin + inner + end
+    start = output.find(BEGIN.encode())
+    end = output.find(END.encode())
+    if start < 0 and end < 0:
+        return b""
+    return output[max(start, 0) : end + len(END) if end >= 0 else None]
 
 
 def difference(expected: bytes, seen: bytes) -> str:
