@@ -401,6 +401,9 @@ async fn serve_cluster(subjects: &Subjects, stop: &CancellationToken) {
                 services
             ))),
             stop.run_until_cancelled(Box::pin(dunlin_services::helpers::renew(services))),
+            stop.run_until_cancelled(Box::pin(dunlin_services::one_off::leftovers::remove(
+                services
+            ))),
             stop.run_until_cancelled(Box::pin(dunlin_services::projects::merger::run(services))),
         );
     }

@@ -40,6 +40,10 @@ pub struct Job {
     /// lacks are required.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub parameters: BTreeSet<String>,
+    /// Whether the program starts only when a client has attached to it, and is stopped when that client leaves. Its
+    /// output goes to the client instead of a log.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub attended: bool,
 }
 
 impl Default for Job {
@@ -56,6 +60,7 @@ impl Default for Job {
             gang: false,
             concurrency: None,
             parameters: BTreeSet::new(),
+            attended: false,
         }
     }
 }

@@ -147,6 +147,11 @@ impl ServiceSpec {
         self.stop_grace_ms.unwrap_or(Self::DEFAULT_STOP_GRACE_MS)
     }
 
+    /// Whether this is a job whose program belongs to a client: see [`Job::attended`].
+    pub fn is_attended(&self) -> bool {
+        self.job.as_ref().is_some_and(|job| job.attended)
+    }
+
     /// Changes the edition when `what` changes, which replaces the replicas.
     pub fn follow(&mut self, what: &str) {
         let before = self.edition.take().unwrap_or_default();

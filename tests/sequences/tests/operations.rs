@@ -57,7 +57,7 @@ const EXCUSED: &[(&str, &[Route])] = &[
     (
         "they need programs that run, or real images",
         routes! {
-            Exec CancelRun SubmitRuns SetQueue RemoveQueue LoadImage PruneImages UseRegistryHelper
+            Exec AttachOneOff SignalOneOff CancelRun SubmitRuns SetQueue RemoveQueue LoadImage PruneImages UseRegistryHelper
             EnablePlugin DisablePlugin SetPluginOptions
         },
     ),

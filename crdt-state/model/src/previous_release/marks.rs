@@ -30,7 +30,8 @@ impl ContainerOptions {
     /// | 6 | rules for traffic, or an identity |
     /// | 7 | folders as volumes, or a job on data that fails over |
     /// | 8 | enclosed or delivered folders |
-    pub const GENERATION: u32 = 8;
+    /// | 9 | an attended job, which 0.5.0 would start without its client |
+    pub const GENERATION: u32 = 9;
 
     /// The constraint that asks for this generation.
     pub fn constraint(generation: u32) -> Constraint {
@@ -83,8 +84,11 @@ impl ServiceIdentity {
 }
 
 impl ServiceSpec {
-    /// Adds the constraint of a service with rules or an identity.
+    /// Adds the constraint of a service with rules or an identity, and that of an attended job.
     pub fn require_features(&mut self) {
+        if self.is_attended() {
+            self.require(ContainerOptions::constraint(9));
+        }
         if self.traffic.has_rules() || self.identity.is_some() {
             self.require(ContainerOptions::constraint(6));
         }

@@ -6,12 +6,13 @@
 use dunlin_api::{DeployService, OneOff, Snapshot};
 use dunlin_compose::Project;
 use dunlin_state::model::{
-    ContainerOptions, Job, Mode, Policy, RestartCondition, RestartPolicy, ServiceKey, ServiceSpec,
+    ContainerOptions, Job, Mode, Policy, RestartCondition, RestartPolicy, RuntimeKind, ServiceKey,
+    ServiceSpec,
 };
 
 use crate::Refusal;
 
-/// Milliseconds after the job's end at which the cluster deletes it and its log, unless this command already has.
+/// Milliseconds after the job's end at which its node deletes its container and its log.
 const KEPT_MS: u64 = 600_000;
 
 /// Maximum number of characters from the service's name, so that the job's name leaves room for its runs.
@@ -88,18 +89,18 @@ fn alter(
         once.command.clone_into(&mut spec.command);
     }
     spec.environment.extend(once.environment.clone());
+    spec.labels.extend(once.labels.clone());
     spec.user = once.user.clone().or(spec.user.take());
     spec.working_dir = once.working_dir.clone().or(spec.working_dir.take());
     spec.pod.iter_mut().for_each(|pod| pod.startup = None);
     if !once.with_ports {
         spec.ports.clear();
     }
-    if let Some(options) = &mut spec.container {
-        alone(options);
-    }
+    alter_container(spec, once)?;
     let job = Job {
         retries: 0,
         ttl_ms: KEPT_MS,
+        attended: once.attended,
         ..Job::default()
     };
     *spec = ServiceSpec {
@@ -124,10 +125,32 @@ fn alter(
         ..std::mem::take(spec)
     };
     spec.prepare_failover();
+    spec.require_features();
     ServiceKey::new(service.namespace(), &name).map_err(|bad| Refusal::of_request(bad.to_string()))
 }
 
-/// Removes fixed addresses, which the running service holds, and the terminal: the job gets no input.
+fn alter_container(spec: &mut ServiceSpec, once: &OneOff) -> Result<(), Refusal> {
+    if spec.image.is_empty() || spec.runtime == RuntimeKind::Process {
+        if once.cap_add.is_empty() && once.cap_drop.is_empty() {
+            return Ok(());
+        }
+        let text = "the service is a process, and only a container has capabilities to change";
+        return Err(Refusal::of_request(text.to_owned()));
+    }
+    let mut options = *spec.container.take().unwrap_or_default();
+    alone(&mut options);
+    if let Some(entrypoint) = &once.entrypoint {
+        options.no_entrypoint = entrypoint.is_empty();
+    }
+    options.cap_add.retain(|cap| !once.cap_drop.contains(cap));
+    options.cap_drop.retain(|cap| !once.cap_add.contains(cap));
+    options.cap_add.extend(once.cap_add.iter().cloned());
+    options.cap_drop.extend(once.cap_drop.iter().cloned());
+    options.put_into(spec);
+    Ok(())
+}
+
+/// Removes fixed addresses, which the running service holds. Input and a terminal are for an attached client to choose.
 fn alone(options: &mut ContainerOptions) {
     options.no_command = false;
     options.tty = false;
@@ -176,9 +199,48 @@ services:
         );
         assert_eq!((spec.volumes.len(), spec.ports.len()), (1, 0));
         assert!(spec.health.is_none() && spec.depends_on.is_empty());
-        assert!(!spec.container.as_ref().unwrap().tty);
+        assert!(spec.container.as_ref().is_none_or(|options| !options.tty));
         assert_eq!(spec.job.as_ref().unwrap().retries, 0);
         assert!(spec.traffic.callers.is_some() && spec.traffic.egress == Some(Vec::new()));
         assert_eq!(web.service.served_by_job().unwrap().name(), "web");
+    }
+
+    fn job_of(service: &str, once: &OneOff) -> Result<ServiceSpec, Refusal> {
+        let text = format!("{{name: shop, services: {{web: {service}}}}}");
+        let web = read(&text, "/srv/shop", None, None).services.remove(0);
+        Ok(one_off(&web.key, web.spec, once, 1)?.spec)
+    }
+
+    #[test]
+    fn only_a_node_that_waits_for_the_client_takes_an_attended_run() {
+        let mark = ContainerOptions::constraint(9);
+        for service in ["{image: a}", "{command: a, x-dunlin: {runtime: process}}"] {
+            for attended in [false, true] {
+                let once = OneOff {
+                    attended,
+                    ..OneOff::default()
+                };
+                let spec = job_of(service, &once).unwrap();
+                assert_eq!(spec.is_attended(), attended);
+                assert_eq!(spec.placement.constraints.contains(&mark), attended);
+            }
+        }
+    }
+
+    #[test]
+    fn flags_change_the_container() {
+        let once = OneOff {
+            entrypoint: Some(Vec::new()),
+            cap_add: vec!["NET_ADMIN".to_owned()],
+            cap_drop: vec!["SYS_TIME".to_owned()],
+            ..OneOff::default()
+        };
+        let service = "{image: a, entrypoint: e, cap_add: [SYS_TIME], cap_drop: [NET_ADMIN]}";
+        let spec = job_of(service, &once).unwrap();
+        let options = spec.container.unwrap();
+        assert!(spec.entrypoint.is_empty() && options.no_entrypoint);
+        assert_eq!(options.cap_add, ["NET_ADMIN"]);
+        assert_eq!(options.cap_drop, ["SYS_TIME"]);
+        assert!(job_of("{command: a, x-dunlin: {runtime: process}}", &once).is_err());
     }
 }

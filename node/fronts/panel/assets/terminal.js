@@ -465,6 +465,8 @@ async function open() {
       take(rest[0], rest.slice(5, 5 + length));
       rest = rest.subarray(5 + length);
     }
+    // The node keeps the connection until its client has read the last frame.
+    if (!shell) return reader.cancel();
   }
   end("The shell has ended.");
 }

@@ -129,8 +129,14 @@ impl Attempt {
             events: &events,
             cancel: &cancel,
             dead_by,
+            console: None,
         };
-        let mut starting = runtime.start(workload, context);
+        let shared = Arc::clone(&self.shared);
+        let mut starting = if workload.spec.is_attended() {
+            Box::pin(super::attend::start(&shared, &runtime, workload, context))
+        } else {
+            runtime.start(workload, context)
+        };
         let result = loop {
             tokio::select! {
                 result = &mut starting => break result,
@@ -396,7 +402,7 @@ async fn wait_for(future: &mut Option<BoxFuture<'_, ()>>) {
 }
 
 impl Shared {
-    async fn end(
+    pub(super) async fn end(
         &self,
         runtime: &Arc<dyn Runtime>,
         id: &WorkloadId,

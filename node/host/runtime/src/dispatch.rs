@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use dunlin_state::model::ServiceSpec;
 use dunlin_workloads::{Adopted, RuntimeCommand, RuntimeEvent, Workload, WorkloadId};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -333,9 +334,16 @@ impl Dispatch {
         {
             let live = Live { running, ended };
             self.spawn(
-                id,
+                id.clone(),
                 Begin::Adopted(Box::new(live), runtime, announced.clone()),
             );
+            if found.is_attended {
+                let stop = Order::Stop {
+                    signal: None,
+                    grace_ms: ServiceSpec::DEFAULT_STOP_GRACE_MS,
+                };
+                self.order(id, stop);
+            }
         }
     }
 

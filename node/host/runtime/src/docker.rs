@@ -45,6 +45,7 @@ use crate::network::{marks, rules};
 use crate::supervisor::freezer::Target;
 
 mod adopt;
+mod attach;
 mod bridges;
 mod certain;
 mod clients;
@@ -102,6 +103,7 @@ mod sources;
 pub(crate) mod stale_mounts;
 mod start;
 mod stop;
+mod streams;
 mod subnets;
 mod translation;
 mod trial;

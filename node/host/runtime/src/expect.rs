@@ -50,6 +50,7 @@ impl RuntimesHandle {
             events: &unheard(),
             cancel: &CancellationToken::new(),
             dead_by: None,
+            console: None,
         };
         let fetched = self.shared.fetch(&workload, context).await;
         fetched.map_err(|error| error.to_string())
@@ -66,6 +67,7 @@ impl Shared {
             events: &unheard(),
             cancel,
             dead_by: None,
+            console: None,
         };
         // The start tries again, and reports what fails then.
         if let Err(error) = runtime.expect(&workload, context).await {

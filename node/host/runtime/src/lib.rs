@@ -47,6 +47,7 @@ use stops::Stops;
 use supervisor::freezer::Target;
 
 mod attempt;
+mod attend;
 mod bound;
 mod config;
 mod deadline;
@@ -83,6 +84,7 @@ pub mod supervisor;
 mod trial;
 mod usage;
 
+pub use attend::{Arrival, AttendError, Attendance, ConsoleOrder};
 pub use config::{BoundIp, ImageSettings, Names, Resolver, RuntimesConfig};
 pub use dunlin_files::durable;
 pub use exec::{ExecInput, ExecOrder, ExecOutput, ExecStdio, FileAct};
@@ -178,6 +180,8 @@ struct Found {
     adopted: Adopted,
     /// `None` if the attempt has already ended.
     ended: Option<BoxFuture<'static, Ending>>,
+    /// Whether it runs for a client, whose connection has ended with that daemon.
+    is_attended: bool,
 }
 
 /// The reason why an attempt was not started. No part of it is running.
@@ -230,6 +234,8 @@ struct StartContext<'a> {
     cancel: &'a CancellationToken,
     /// Deadline by which the attempt must have ended.
     dead_by: Option<Deadline>,
+    /// The client of an attended run.
+    console: Option<&'a attend::Console>,
 }
 
 struct Shared {
@@ -239,6 +245,7 @@ struct Shared {
     files: Files,
     outputs: OutputFiles,
     stops: Stops,
+    seats: attend::Seats,
     kept_logs: KeptLogs,
     offer: watch::Sender<Offer>,
     freezer: Arc<Freezer>,
@@ -287,6 +294,7 @@ impl Runtimes {
         let shared = Arc::new(Shared {
             outputs: OutputFiles::below(&config.data_dir),
             stops: Stops::below(&config.data_dir),
+            seats: attend::Seats::default(),
             kept_logs: KeptLogs::below(&config.data_dir, config.keep_logs),
             config,
             process,

@@ -70,6 +70,7 @@ impl Preparations {
                 events: &events,
                 cancel: &cancel,
                 dead_by: None,
+                console: None,
             };
             let result = shared.fetch(&workload, context).await;
             Fetched {
@@ -120,6 +121,7 @@ impl Shared {
             events,
             cancel: &CancellationToken::new(),
             dead_by: None,
+            console: None,
         };
         let made = runtime.make(workload, context).await;
         self.remove_files(&workload.id).await;

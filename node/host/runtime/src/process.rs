@@ -54,12 +54,14 @@ use crate::supervisor::{Beside, Difference, LaunchSpec, Paths, RunRecord, beside
 use crate::{Deadline, VolumeRoot};
 
 mod adopt;
+mod attach;
 mod directory;
 mod exec;
 mod read_log;
 mod resize;
 mod sources;
 mod spawn;
+mod streams;
 mod sys;
 mod usage;
 mod watch;
@@ -191,7 +193,7 @@ impl Runtime for ProcessRuntime {
                 () = context.cancel.cancelled() => return Err(StartError::Cancelled),
             };
             let _permit = permit.map_err(|_closed| StartError::Cancelled)?;
-            self.inner.clone().start(workload, context.dead_by).await
+            self.inner.clone().start(workload, context).await
         }
         .boxed()
     }

@@ -24,6 +24,7 @@ use rustix::fs::FlockOperation;
 
 mod beside;
 pub(crate) mod cgroup;
+pub(crate) mod console;
 pub(crate) mod fence;
 pub(crate) mod freezer;
 mod launch;

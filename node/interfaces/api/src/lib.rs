@@ -175,7 +175,8 @@ pub use stored::{
 };
 pub use stream::{EventQuery, EventRecord, LINES_TYPE, LogQuery, LogRecord, LogStream};
 pub use submission::{
-    Decision, HaltedHook, OneOff, Seed, SubmissionAnswer, SubmissionQuery, SubmissionStep,
+    Decision, HaltedHook, OneOff, OneOffSignal, Seed, SubmissionAnswer, SubmissionQuery,
+    SubmissionStep,
 };
 pub use traffic::{
     CallWay, PortRoute, ReplicaRoute, RouteEnd, RouteList, RouteListener, RouteQuery, RouteUsage,

@@ -126,7 +126,7 @@ pub struct HaltedHook {
 pub struct OneOff {
     /// Replaces the service's own command, unless empty.
     pub command: Vec<String>,
-    /// Replaces the entry point.
+    /// Replaces the entry point; an empty list removes it.
     pub entrypoint: Option<Vec<String>>,
     /// Variables in addition to the service's.
     pub environment: BTreeMap<String, String>,
@@ -136,4 +136,25 @@ pub struct OneOff {
     pub working_dir: Option<String>,
     /// Whether the job also publishes the service's ports.
     pub with_ports: bool,
+    /// Whether the command waits for a client to attach to its input and output. Otherwise it writes to a log.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub attended: bool,
+    /// Labels in addition to the service's.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// Linux capabilities that the container gets in addition to the service's.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub cap_add: Vec<String>,
+    /// Linux capabilities that the container loses.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub cap_drop: Vec<String>,
+}
+
+/// A signal for the program of an attended one-off run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct OneOffSignal {
+    /// Its name, such as `SIGINT`.
+    pub signal: String,
 }

@@ -13,8 +13,8 @@ mod request;
 
 pub use admission::{Admitted, admit, peer};
 pub use request::{
-    BackupReason, BackupRequest, CertificateRequest, CopyAct, PauseWork, Restore, StoredAct,
-    StreamRequest, Verify, VolumeAct,
+    BackupReason, BackupRequest, CertificateRequest, CopyAct, OneOffAct, PauseWork, Restore,
+    StoredAct, StreamRequest, Verify, VolumeAct,
 };
 
 use std::io;

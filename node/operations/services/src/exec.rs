@@ -1,10 +1,11 @@
 //! Runs commands in a replica on any node.
 
 pub mod replica;
+pub(crate) mod stdio;
 
 use std::time::Duration;
 
-use dunlin_api::{ErrorBody, ErrorCode, ExecFrame, op};
+use dunlin_api::{ErrorBody, ErrorCode, ExecFrame, ExecStart, op};
 use dunlin_base::streams::relay::{Input, converse};
 use dunlin_base::streams::{Destination, StreamRequest};
 use dunlin_base::{Answer, ByteStream, Failure, Upload};
@@ -22,12 +23,7 @@ const FIRST: Duration = Duration::from_secs(10);
 pub async fn exec(context: &Services, call: Upload<op::Exec>) -> Answer<ByteStream> {
     let (caller, service, request) = (call.caller, call.target, call.body);
     let mut input = Input::from(request);
-    let start = match timeout(FIRST, input.next()).await {
-        Ok(Ok(Some(ExecFrame::Start(start)))) => *start,
-        Ok(Ok(_)) => return Err(bad("the request does not begin with the command to run")),
-        Ok(Err(error)) => return Err(bad(&error)),
-        Err(_elapsed) => return Err(bad("the request does not say what to run")),
-    };
+    let start = first_frame(&mut input).await?;
     let wanted = start.slot.clone();
     let asked = service.clone();
     let find = move |engine: &Engine| find(engine, &asked, wanted.as_deref());
@@ -45,6 +41,15 @@ pub async fn exec(context: &Services, call: Upload<op::Exec>) -> Answer<ByteStre
         has_cluster: extent == Extent::Cluster,
     };
     converse(context, &caller, input, to, request).await
+}
+
+pub(crate) async fn first_frame(input: &mut Input) -> Answer<ExecStart> {
+    match timeout(FIRST, input.next()).await {
+        Ok(Ok(Some(ExecFrame::Start(start)))) => Ok(*start),
+        Ok(Ok(_)) => Err(bad("the request does not begin with the command to run")),
+        Ok(Err(error)) => Err(bad(&error)),
+        Err(_elapsed) => Err(bad("the request does not say what to run")),
+    }
 }
 
 fn bad(reason: &(impl std::fmt::Display + ?Sized)) -> Failure {

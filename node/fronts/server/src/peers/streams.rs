@@ -10,6 +10,7 @@ use dunlin_images::{blobs, image, stored};
 use dunlin_ingress::http_proxy;
 use dunlin_runtime::ImagePiles;
 use dunlin_services::exec::replica as exec;
+use dunlin_services::one_off::replica as one_off;
 use dunlin_services::tags;
 use dunlin_state::desired::Extent;
 use dunlin_state::model::NodeId;
@@ -61,6 +62,9 @@ async fn dispatch(subjects: Arc<Subjects>, incoming: IncomingStream, stop: Cance
     else {
         return;
     };
+    let is_tenant = from.is_some() && caller.confined().is_some();
+    let extent =
+        |confined, has_cluster| Extent::of_flags(confined || is_tenant, has_cluster && !is_tenant);
     match request {
         StreamRequest::Exec {
             slot,
@@ -68,14 +72,23 @@ async fn dispatch(subjects: Arc<Subjects>, incoming: IncomingStream, stop: Cance
             confined,
             has_cluster,
         } => {
-            let is_tenant = from.is_some() && caller.confined().is_some();
             let order = exec::Order {
                 slot,
                 start: *start,
-                extent: Extent::of_flags(confined || is_tenant, has_cluster && !is_tenant),
+                extent: extent(confined, has_cluster),
                 author: caller.author(),
             };
             exec::serve(services, stream, order, stop).await;
+        }
+        StreamRequest::OneOff {
+            slot,
+            act,
+            confined,
+            has_cluster,
+        } => {
+            let extent = extent(confined, has_cluster);
+            let order = one_off::Order { slot, act, extent };
+            one_off::serve(services, stream, order, stop).await;
         }
         StreamRequest::Volume { volume, act } => {
             let order = volume::Order {

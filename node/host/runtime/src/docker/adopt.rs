@@ -109,6 +109,7 @@ impl Inner {
                 Some(Found {
                     adopted: adopted(Some(exited)),
                     ended: None,
+                    is_attended: false,
                 })
             }
             None if state.running == Some(true) => {
@@ -116,6 +117,7 @@ impl Inner {
                 Some(Found {
                     adopted: adopted(None),
                     ended: Some(self.tied(engine, &found, ended)),
+                    is_attended: super::attach::is_attended(&found),
                 })
             }
             // This run of the daemon is starting the container, and has been asked to adopt a second time.

@@ -74,6 +74,15 @@ impl Inner {
             begun
         };
         let files = log_files::path(&known).filter(|_| !engine.remote && !engine.is_podman);
+        if super::attach::is_attended(&known) {
+            return Ok(Some(LogChunk {
+                id: labelled.id,
+                lines: Vec::new(),
+                next: query.cursor.unwrap_or_default(),
+                eof: has_ended,
+                at_end: true,
+            }));
+        }
         let piece = match in_files(files, query, begun).await {
             Some(piece) => piece,
             None => {

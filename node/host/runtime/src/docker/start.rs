@@ -22,7 +22,7 @@ use super::naming::{Labelled, setting_label};
 use super::previous::PreviousContainer;
 use super::setting::Setting;
 use super::{
-    Engine, Inner, create, gateway_dns, health, hooks, join, segments, sources, translation,
+    Engine, Inner, attach, create, gateway_dns, health, hooks, join, segments, sources, translation,
 };
 
 const MAX_MESSAGE: usize = 300;
@@ -150,8 +150,16 @@ impl Inner {
         if let Some(attached) = attached {
             self.enter(engine, container, attached).await?;
         }
+        let console = context.console_of(&workload.id);
+        let streams = match console {
+            Some(console) => Some(attach::open(engine, container, console.order).await?),
+            None => None,
+        };
         let started = holding(permit, self.start_surely(engine, container)).await;
         started.map_err(|error| refused("start", &error))?;
+        if let Some((console, streams)) = console.zip(streams) {
+            console.connect(streams);
+        }
 
         self.post_start(engine, container, &workload.spec, context)
             .await?;
@@ -204,6 +212,9 @@ impl Inner {
             .await?;
         if engine.has_selinux {
             super::selinux::label(&mut body, |mount| own.contains(&mount.target));
+        }
+        if let Some(console) = context.console_of(&workload.id) {
+            attach::apply(console.order, &mut body);
         }
         let _choosing = self.choose_gpus(engine, workload, &mut body).await;
         let name = self.owner.name(&workload.id);

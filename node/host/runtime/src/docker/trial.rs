@@ -58,6 +58,7 @@ impl Inner {
             events: &events,
             cancel: &CancellationToken::new(),
             dead_by: None,
+            console: None,
         };
         let image = self
             .image(&engine, workload, &context)

@@ -60,6 +60,7 @@ impl Inner {
                 outputs: Ok(Outputs::default()),
             },
             ended: None,
+            is_attended: false,
         };
         match state {
             State::Ended(code, oom) => return Some(ended(code, oom)),
@@ -84,6 +85,7 @@ impl Inner {
                         outputs: Ok(Outputs::default()),
                     },
                     ended: Some(self.ended(watched, paths)),
+                    is_attended: spec.console.is_some(),
                 })
             }
             // The attempt ended between the two checks.

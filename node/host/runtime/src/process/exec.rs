@@ -4,36 +4,23 @@
 //! When the command exits or the client disconnects, all remaining processes of the session are killed. Processes that
 //! have started their own session by then are killed with the replica, through the cgroup.
 
-use std::io;
-use std::os::fd::OwnedFd;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use bytes::Bytes;
 use dunlin_workloads::WorkloadId;
-use rustix::termios::Winsize;
-use tokio::io::unix::AsyncFd;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::process::{Child, ChildStdin};
-use tokio::sync::mpsc;
+use tokio::process::Child;
 use tokio_util::sync::CancellationToken;
 
-use super::super::exec::{CUT, ExecInput, ExecOrder, ExecOutput, ExecStdio, PIECE};
+use super::super::exec::{CUT, ExecOrder, ExecOutput, ExecStdio};
 use super::super::execute::code;
 use super::sources::CommandSource;
+use super::streams::{feed_pipe, feed_terminal, print, terminal};
 use super::{Inner, blocking, is_held, sys};
 use crate::supervisor::cgroup::CgroupPlan;
 use crate::supervisor::{Beside, Difference, ProcessStamp, beside, proc, session};
 
 /// The exit code that shells use for a program that is missing or cannot be executed.
 const NOT_FOUND: i32 = 127;
-
-/// After a command exits, its output is considered complete once its pipes have been silent for this long. Only
-/// processes that escaped its session can still hold them open.
-const LAST_WORDS: Duration = Duration::from_millis(200);
-
-/// The character that ends input on a terminal: the default `VEOF`.
-const END_OF_INPUT: &[u8] = &[4];
 
 impl Inner {
     pub(super) async fn exec(
@@ -124,12 +111,13 @@ async fn on_terminal(
     stdio: &mut ExecStdio,
 ) -> Result<i32, Stopped> {
     let Beside {
-        command,
+        mut command,
         cgroup,
         user,
     } = beside;
-    let (terminal, command) = terminal(command, size, user)
+    let (terminal, [input, output, error]) = terminal(size, user)
         .map_err(|error| Stopped::Other(format!("cannot make a terminal: {error}")))?;
+    command.stdin(input).stdout(output).stderr(error);
     let (child, session) = spawn(command, cgroup.as_ref(), true)?;
     source.started(child.id().unwrap_or_default());
     let ended = CancellationToken::new();
@@ -203,161 +191,5 @@ impl Drop for Session {
         if let Some(leader) = self.0 {
             session::kill(leader);
         }
-    }
-}
-
-/// Forwards a command's output until it ends or the receiver is dropped.
-async fn print(
-    pipe: Option<impl AsyncRead + Unpin>,
-    to: &mpsc::Sender<ExecOutput>,
-    kind: fn(Bytes) -> ExecOutput,
-    ended: &CancellationToken,
-) {
-    let Some(mut pipe) = pipe else { return };
-    let mut buffer = vec![0; PIECE];
-    loop {
-        let read = tokio::select! {
-            biased;
-            read = pipe.read(&mut buffer) => read,
-            () = silence_after(ended) => return,
-        };
-        match read {
-            // Reading from a terminal fails instead of returning EOF when its other side is closed.
-            Ok(0) | Err(_) => return,
-            Ok(count) => {
-                let bytes = Bytes::copy_from_slice(&buffer[..count]);
-                if to.send(kind(bytes)).await.is_err() {
-                    return;
-                }
-            }
-        }
-    }
-}
-
-async fn silence_after(ended: &CancellationToken) {
-    ended.cancelled().await;
-    tokio::time::sleep(LAST_WORDS).await;
-}
-
-async fn feed_pipe(stdin: Option<ChildStdin>, input: &mut mpsc::Receiver<ExecInput>) {
-    let mut stdin = stdin;
-    while let Some(what) = input.recv().await {
-        match what {
-            ExecInput::Bytes(bytes) => {
-                let Some(pipe) = &mut stdin else { continue };
-                if pipe.write_all(&bytes).await.is_err() {
-                    // The command no longer reads. Further input is discarded, as in a shell pipeline.
-                    stdin = None;
-                }
-            }
-            ExecInput::End => stdin = None,
-            ExecInput::Resize(..) => {}
-        }
-    }
-}
-
-async fn feed_terminal(mut terminal: &Terminal, input: &mut mpsc::Receiver<ExecInput>) {
-    while let Some(what) = input.recv().await {
-        let written = match what {
-            ExecInput::Bytes(bytes) => terminal.write_all(&bytes).await,
-            ExecInput::End => terminal.write_all(END_OF_INPUT).await,
-            ExecInput::Resize(rows, columns) => terminal.resize((rows, columns)),
-        };
-        if written.is_err() {
-            return;
-        }
-    }
-}
-
-/// The daemon's end of a pseudoterminal.
-struct Terminal(AsyncFd<OwnedFd>);
-
-/// Makes a terminal and gives the command the other side of it.
-fn terminal(
-    mut command: Command,
-    size: (u16, u16),
-    user: Option<(u32, u32)>,
-) -> io::Result<(Terminal, Command)> {
-    use rustix::fs::{Mode, OFlags};
-    use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
-    let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?;
-    grantpt(&ours)?;
-    unlockpt(&ours)?;
-    let name = ptsname(&ours, Vec::new())?;
-    let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
-    let theirs = rustix::fs::open(name, flags, Mode::empty())?;
-    if let Some((uid, gid)) = user {
-        std::os::unix::fs::fchown(&theirs, Some(uid), Some(gid))?;
-    }
-    rustix::fs::fcntl_setfl(&ours, OFlags::RDWR | OFlags::NONBLOCK)?;
-    command
-        .stdin(Stdio::from(theirs.try_clone()?))
-        .stdout(Stdio::from(theirs.try_clone()?))
-        .stderr(Stdio::from(theirs));
-    let terminal = Terminal(sys::register_both(ours)?);
-    terminal.resize(size)?;
-    Ok((terminal, command))
-}
-
-impl Terminal {
-    fn resize(&self, (rows, columns): (u16, u16)) -> io::Result<()> {
-        let size = Winsize {
-            ws_row: rows,
-            ws_col: columns,
-            ws_xpixel: 0,
-            ws_ypixel: 0,
-        };
-        Ok(rustix::termios::tcsetwinsize(&self.0, size)?)
-    }
-}
-
-impl AsyncRead for &Terminal {
-    fn poll_read(
-        self: std::pin::Pin<&mut Self>,
-        cx: &mut std::task::Context<'_>,
-        buffer: &mut tokio::io::ReadBuf<'_>,
-    ) -> std::task::Poll<io::Result<()>> {
-        use std::task::{Poll, ready};
-        loop {
-            let mut guard = ready!(self.0.poll_read_ready(cx))?;
-            let into = buffer.initialize_unfilled();
-            match guard.try_io(|fd| Ok(rustix::io::read(fd, &mut *into)?)) {
-                Ok(read) => {
-                    buffer.advance(read?);
-                    return Poll::Ready(Ok(()));
-                }
-                Err(_would_block) => {}
-            }
-        }
-    }
-}
-
-impl AsyncWrite for &Terminal {
-    fn poll_write(
-        self: std::pin::Pin<&mut Self>,
-        cx: &mut std::task::Context<'_>,
-        bytes: &[u8],
-    ) -> std::task::Poll<io::Result<usize>> {
-        use std::task::{Poll, ready};
-        loop {
-            let mut guard = ready!(self.0.poll_write_ready(cx))?;
-            if let Ok(written) = guard.try_io(|fd| Ok(rustix::io::write(fd, bytes)?)) {
-                return Poll::Ready(written);
-            }
-        }
-    }
-
-    fn poll_flush(
-        self: std::pin::Pin<&mut Self>,
-        _cx: &mut std::task::Context<'_>,
-    ) -> std::task::Poll<io::Result<()>> {
-        std::task::Poll::Ready(Ok(()))
-    }
-
-    fn poll_shutdown(
-        self: std::pin::Pin<&mut Self>,
-        _cx: &mut std::task::Context<'_>,
-    ) -> std::task::Poll<io::Result<()>> {
-        std::task::Poll::Ready(Ok(()))
     }
 }

@@ -21,7 +21,7 @@ use tokio::net::unix::pipe;
 
 use super::super::{LOG_FILE_BYTES, bound, environment, outputs, signal};
 use super::watch::Watched;
-use super::{Inner, Live, StartError, blocking, directory, is_held};
+use super::{Inner, Live, StartContext, StartError, attach, blocking, directory, is_held};
 use crate::kernel::SystemCall;
 use crate::supervisor::proc;
 use crate::supervisor::{
@@ -51,13 +51,20 @@ impl Inner {
     pub(super) async fn start(
         self: Arc<Self>,
         workload: &Workload,
-        dead_by: Option<Deadline>,
+        context: StartContext<'_>,
     ) -> Result<Live, StartError> {
+        let dead_by = context.dead_by;
+        let console = context.console_of(&workload.id);
+        let (ours, theirs) = console
+            .map(|console| attach::open(console.order, &workload.spec))
+            .transpose()
+            .map_err(|e| StartError::transient(format!("cannot make its input and output: {e}")))?
+            .unzip();
         let inner = self.clone();
         let asked = workload.clone();
         let service = &workload.id.slot.service;
         let networks = service.calls_from(networks_of(service, &workload.spec.networks));
-        let prepared = blocking(move || inner.prepare(&asked, dead_by))
+        let prepared = blocking(move || inner.prepare(&asked, dead_by, theirs))
             .await
             .unwrap_or_else(|| Err(StartError::transient("preparing it failed")))?;
         let paths = self.paths(&workload.id);
@@ -89,6 +96,9 @@ impl Inner {
                 }
             }
         };
+        if let Some((console, ours)) = console.zip(ours) {
+            console.connect(ours);
+        }
         for note in &record.notes {
             tracing::warn!(slot = %workload.id.slot, "{note}");
         }
@@ -110,6 +120,7 @@ impl Inner {
         &self,
         workload: &Workload,
         dead_by: Option<Deadline>,
+        console: Option<attach::Parcel>,
     ) -> Result<Prepared, StartError> {
         let id = &workload.id;
         let paths = self.paths(id);
@@ -127,12 +138,14 @@ impl Inner {
         self.prune(&id.slot);
         let spec = LaunchSpec {
             dead_by,
+            console: console.as_ref().map(|parcel| parcel.kind),
             ..self.launch_spec(workload)?
         };
         private_directory(paths.directory()).map_err(|e| disk(paths.directory(), &e))?;
         write_json(&paths.spec(), &spec).map_err(|e| disk(&paths.spec(), &e))?;
         self.sources.announce(paths.directory(), &spec.networks);
-        let spawned = self.spawn(&paths).and_then(|spawned| {
+        let input = console.map_or_else(Stdio::null, |parcel| parcel.socket.into());
+        let spawned = self.spawn(&paths, input).and_then(|spawned| {
             let stamp = proc::stamp(spawned.child.id().cast_signed());
             let stamp = stamp.ok_or(io::ErrorKind::NotFound)?;
             self.sources.note(paths.directory(), stamp, &spec.networks);
@@ -146,12 +159,12 @@ impl Inner {
         })
     }
 
-    fn spawn(&self, paths: &Paths) -> io::Result<Spawned> {
+    fn spawn(&self, paths: &Paths, input: Stdio) -> io::Result<Spawned> {
         SystemCall::PidfdOpen.require()?;
         let mut child = Command::new(&self.supervisor[0])
             .args(&self.supervisor[1..])
             .arg(paths.directory())
-            .stdin(Stdio::null())
+            .stdin(input)
             .stdout(Stdio::piped())
             .stderr(File::create(paths.complaint())?)
             .spawn()?;
@@ -245,6 +258,7 @@ impl Inner {
                 .calls_from(networks_of(&workload.id.slot.service, &spec.networks)),
             cgroup: cgroups.map(|hierarchy| hierarchy.plan(&leaf, spec.limit)),
             dead_by: None,
+            console: None,
             on_term: signal::parse(spec.stop_signal.as_deref().unwrap_or("SIGTERM"))
                 .map(|signal| (signal.as_raw(), spec.stop_grace_ms())),
             log_file_bytes: LOG_FILE_BYTES,

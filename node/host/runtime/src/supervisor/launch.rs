@@ -14,7 +14,7 @@ use rustix::process::{Pid, PidfdFlags, Signal};
 use super::cgroup::CgroupPlan;
 use super::ports::{self, Ports};
 use super::record::{GivenPort, LaunchSpec, Paths, RunRecord, boot_id};
-use super::{Refusal, names, proc, sys};
+use super::{Refusal, console, names, proc, sys};
 use crate::Deadline;
 
 #[derive(Debug)]
@@ -24,8 +24,9 @@ pub(super) struct Launched {
     pub(super) leader: Pid,
     /// A pidfd that becomes readable when the leader ends.
     pub(super) leader_fd: OwnedFd,
-    pub(super) out: OwnedFd,
-    pub(super) err: OwnedFd,
+    /// The pipes of its output, unless a client has them.
+    pub(super) out: Option<OwnedFd>,
+    pub(super) err: Option<OwnedFd>,
     pub(super) control: File,
     pub(super) cgroup: Option<CgroupPlan>,
     /// The deadline by which the workload must be dead, unless it is extended.
@@ -73,11 +74,9 @@ pub(super) fn launch(paths: &Paths, spec: &LaunchSpec) -> Result<Launched, Refus
     command
         .arg0(&spec.argv[0])
         .args(&spec.argv[1..])
-        .current_dir(&working_dir)
-        .process_group(0)
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
+        .current_dir(&working_dir);
+    connect(&mut command, spec.console)
+        .map_err(|e| Refusal::transient(format!("cannot take its input and output: {e}")))?;
     set_environment(&mut command, spec, &ports.given, user.as_ref());
     if let Some(user) = &user
         && !user.is_self()
@@ -112,6 +111,21 @@ pub(super) fn launch(paths: &Paths, spec: &LaunchSpec) -> Result<Launched, Refus
     }
 }
 
+/// Gives the workload its input and output, and a process group of its own.
+fn connect(command: &mut Command, console: Option<console::Kind>) -> io::Result<()> {
+    let [input, output, error] = match console {
+        Some(_) => console::unpack()?.map(Stdio::from),
+        None => [Stdio::null(), Stdio::piped(), Stdio::piped()],
+    };
+    command.stdin(input).stdout(output).stderr(error);
+    if console == Some(console::Kind::Terminal) {
+        sys::take_terminal(command);
+    } else {
+        command.process_group(0);
+    }
+    Ok(())
+}
+
 /// The workload must not inherit the daemon's protection from the OOM killer.
 fn without_oom_protection<T>(spawn: impl FnOnce() -> T) -> T {
     const SCORE: &str = "/proc/self/oom_score_adj";
@@ -123,7 +137,7 @@ fn without_oom_protection<T>(spawn: impl FnOnce() -> T) -> T {
     spawned
 }
 
-type Spawned = (RunRecord, Pid, OwnedFd, OwnedFd, OwnedFd);
+type Spawned = (RunRecord, Pid, OwnedFd, Option<OwnedFd>, Option<OwnedFd>);
 
 fn spawn(mut command: Command, notes: Vec<String>, ports: &Ports) -> io::Result<Spawned> {
     let mut child = command.spawn()?;
@@ -133,9 +147,9 @@ fn spawn(mut command: Command, notes: Vec<String>, ports: &Ports) -> io::Result<
         .and_then(Pid::from_raw)
         .ok_or_else(missing)?;
     let leader_fd = rustix::process::pidfd_open(leader, PidfdFlags::empty())?;
-    let out = OwnedFd::from(child.stdout.take().ok_or_else(missing)?);
-    let err = OwnedFd::from(child.stderr.take().ok_or_else(missing)?);
-    for pipe in [&out, &err] {
+    let out = child.stdout.take().map(OwnedFd::from);
+    let err = child.stderr.take().map(OwnedFd::from);
+    for pipe in out.iter().chain(&err) {
         rustix::fs::fcntl_setfl(pipe, OFlags::NONBLOCK)?;
     }
     let me = rustix::process::getpid().as_raw_nonzero().get();

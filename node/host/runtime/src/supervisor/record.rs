@@ -136,6 +136,9 @@ pub(crate) struct LaunchSpec {
     pub(crate) on_term: Option<(i32, u64)>,
     /// Size in bytes at which a log file is rotated. Two files are kept.
     pub(crate) log_file_bytes: u64,
+    /// Set if the workload's input and output are a client's, and it has no log: see [`super::console`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) console: Option<super::console::Kind>,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]

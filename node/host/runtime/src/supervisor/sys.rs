@@ -70,6 +70,16 @@ pub(super) fn bind_to_parent(command: &mut Command, procs: Vec<File>) {
     unsafe { command.pre_exec(before_exec) };
 }
 
+/// Makes the child begin a session, with its standard input as the controlling terminal.
+pub(super) fn take_terminal(command: &mut Command) {
+    let before_exec = || -> io::Result<()> {
+        rustix::process::setsid()?;
+        Ok(rustix::process::ioctl_tiocsctty(rustix::stdio::stdin())?)
+    };
+    // SAFETY: between fork and exec only system calls are made: no allocation, no lock.
+    unsafe { command.pre_exec(before_exec) };
+}
+
 /// The context in which a command sees the same files as a workload.
 #[derive(Debug)]
 pub(super) struct Inside {

@@ -31,7 +31,7 @@ const UNKNOWN_EXIT: i32 = 255;
 /// Supervises the workload until all its processes are gone, and returns how it ended.
 pub(super) fn watch(paths: &Paths, launched: Launched) -> ExitRecord {
     let tap = |pipe, stream| Tap {
-        pipe: Some(pipe),
+        pipe,
         splitter: Splitter::new(stream),
     };
     let mut watch = Watch {

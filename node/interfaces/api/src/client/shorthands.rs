@@ -186,8 +186,26 @@ impl Client {
         service: &ServiceKey,
         start: ExecStart,
     ) -> Result<(ExecInput, ExecOutput), ClientError> {
-        self.check_version(op::Exec::ROUTE).await?;
-        let path = op::Exec::path(service, NONE);
+        self.command::<op::Exec>(op::Exec::path(service, NONE), start)
+            .await
+    }
+
+    /// Attaches to the job of an attended one-off run.
+    pub async fn attach_one_off(
+        &self,
+        job: &ServiceKey,
+        start: ExecStart,
+    ) -> Result<(ExecInput, ExecOutput), ClientError> {
+        self.command::<op::AttachOneOff>(op::AttachOneOff::path(job, NONE), start)
+            .await
+    }
+
+    async fn command<O: Operation>(
+        &self,
+        path: String,
+        start: ExecStart,
+    ) -> Result<(ExecInput, ExecOutput), ClientError> {
+        self.check_version(O::ROUTE).await?;
         let first = ExecFrame::Start(Box::new(start));
         self.within(self.timeout, exec::open(self, &path, &first))
             .await

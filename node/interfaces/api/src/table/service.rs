@@ -71,6 +71,19 @@ macro_rules! service_rows { ($($before:tt)*) => { $crate::operations! { $($befor
         json(target ServiceKey body OneOff) -> DeployedService,
         by dunlin_services::one_off::run, client run_one_off;
 
+    /// Attaches to the job of an attended one-off run, which starts its program. The frames are those of a command;
+    /// of the first, only `stdin` and `terminal` count. Frame 6 says that the program has started, and only pings may be
+    /// sent before it. The error `no_such_slot` says that no node has it yet, and the request may be repeated. Closing
+    /// the connection stops the program, and it never starts again.
+    AttachOneOff: POST "/v1/services/{namespace}/{name}/attach" in "services" needs WriteIn to Deploy,
+        frames(target ServiceKey body ExecStart) -> ExecStarted,
+        by dunlin_services::one_off::attach;
+
+    /// Sends a signal to the program of an attended one-off run. Unlike a frame, it does not wait behind unread input.
+    SignalOneOff: POST "/v1/services/{namespace}/{name}/signal" in "services" needs WriteIn to Deploy,
+        json(target ServiceKey body OneOffSignal) -> ChangeResponse,
+        by dunlin_services::one_off::signal, client signal_one_off;
+
     /// Lists services.
     Services: GET "/v1/services" in "services" needs Read,
         json(query ServiceQuery) -> ServiceList,

@@ -1,6 +1,6 @@
 //! Relays concurrent streams of frames between a client and the node that does the work.
 //!
-//! Polling the response drives both directions, so closing the connection stops everything behind it. Only [`detached`]
+//! The response owns both directions, so closing the connection stops everything behind it. Only [`detached`]
 //! work goes on.
 
 use std::time::Duration;
@@ -9,8 +9,9 @@ use dunlin_api::{ErrorBody, ErrorCode, ExecFrame, FrameReader, SILENCE};
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt as _};
 use tokio::io::{ReadHalf, WriteHalf};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::frames::{Frames, write};
 use super::{Destination, Stream, StreamRequest};
@@ -31,11 +32,19 @@ pub async fn converse(
     to: Destination,
     request: StreamRequest,
 ) -> Answer<ByteStream> {
+    let is_command = matches!(
+        request,
+        StreamRequest::Exec { .. } | StreamRequest::OneOff { .. }
+    );
     let stream = context.streams.open_for(caller, &to, request).await?;
     let (from, into) = tokio::io::split(stream);
     let mut frames = Frames::new(from);
     let first = frames.reply(&to, BEGIN).await?;
-    Ok(answer(input.into(), into, frames, first, to))
+    // A client that reads slowly must still be heard, or the other node would take it for dead.
+    let (heard, hearing) = watch::channel(());
+    let passing = AbortOnDropHandle::new(tokio::spawn(pass_on(input.into(), into, heard)));
+    let ending = linger(is_command.then_some(hearing));
+    Ok(answer(passing, ending, frames, first, to))
 }
 
 /// The channel from [`detached`] work to its client, which may have disconnected.
@@ -76,10 +85,20 @@ pub fn detached(
     Box::pin(frames.chain(linger).take_until(input.count()))
 }
 
-/// The response body; polling it also forwards the client's input.
+/// Waits for the client to close the connection after the last frame. If the server closed it with client data still in
+/// flight, the frames that the client has not read could be lost. The reader of a command may pause for any time, so
+/// its pings prolong the wait.
+async fn linger(hearing: Option<watch::Receiver<()>>) {
+    match hearing {
+        Some(mut hearing) => while let Ok(Ok(())) = timeout(SILENCE, hearing.changed()).await {},
+        None => tokio::time::sleep(LINGER).await,
+    }
+}
+
+/// The response body, which ends with `passing`, or with `ending` after the last frame.
 fn answer(
-    input: Input,
-    into: WriteHalf<Stream>,
+    passing: AbortOnDropHandle<()>,
+    ending: impl Future<Output = ()> + Send + 'static,
     frames: Frames<ReadHalf<Stream>>,
     first: ExecFrame,
     to: Destination,
@@ -97,14 +116,9 @@ fn answer(
         }
     });
     let outputs = stream::once(std::future::ready(Some(first))).chain(outputs);
-    // The client closes the connection after the last frame. If the server closed it with client data still in flight,
-    // that frame could be lost.
-    let outputs = outputs.chain(stream::once(async {
-        tokio::time::sleep(LINGER).await;
-        None
-    }));
+    let outputs = outputs.chain(stream::once(ending).map(|()| None));
     // The end of the client's input means that the client has disconnected.
-    let pass = stream::once(pass_on(input, into));
+    let pass = stream::once(passing).map(|_ended| None);
     let both = stream::select(outputs, pass);
     let frames = both.take_while(|frame| std::future::ready(frame.is_some()));
     let bytes = frames.filter_map(|frame| {
@@ -119,14 +133,14 @@ fn lost(to: &Destination, why: &(impl std::fmt::Display + ?Sized)) -> ExecFrame 
     ExecFrame::Failed(ErrorBody::new(ErrorCode::PeerUnreachable, text))
 }
 
-/// Forwards the client's frames until its input ends. Always returns `None`, which ends the response.
-async fn pass_on(mut input: Input, mut into: WriteHalf<Stream>) -> Option<ExecFrame> {
+/// Forwards the client's frames until its input ends.
+async fn pass_on(mut input: Input, mut into: WriteHalf<Stream>, heard: watch::Sender<()>) {
     let mut takes = true;
     while let Ok(Some(frame)) = input.next().await {
+        heard.send_replace(());
         // A command that has exited accepts no more input.
         takes = takes && write(&mut into, &frame).await.is_ok();
     }
-    None
 }
 
 pub struct Input {

@@ -1,6 +1,6 @@
 //! The requests that open a stream, and the closed table of the rights that they need.
 
-use dunlin_api::{Backup, ExecStart, RecoverOrder, Right};
+use dunlin_api::{Backup, ExecStart, RecoverOrder, Right, TerminalSize};
 use dunlin_state::model::{KeptData, NodeId, Parameters, ServiceKey, SlotId, VolumeId};
 use dunlin_storage::transfer::CopyState;
 use serde::{Deserialize, Serialize};
@@ -21,6 +21,14 @@ pub enum StreamRequest {
         confined: bool,
         /// Whether that user may still use what other namespaces have.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        has_cluster: bool,
+    },
+    /// Reach the program of an attended one-off run.
+    OneOff {
+        slot: SlotId,
+        act: OneOffAct,
+        /// As for `Exec`.
+        confined: bool,
         has_cluster: bool,
     },
     Volume {
@@ -119,6 +127,17 @@ pub enum StreamRequest {
         volumes: Vec<VolumeId>,
         work: PauseWork,
     },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OneOffAct {
+    /// Start the program with its input and output on this stream.
+    Attach {
+        stdin: bool,
+        terminal: Option<TerminalSize>,
+    },
+    Signal(String),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -297,7 +316,9 @@ impl StreamRequest {
         use PeerRight::{Always, Member, Remotely, Repository, Webhook};
         use Right::{Everywhere, WriteIn};
         match self {
-            Self::Exec { slot, .. } => Remotely(WriteIn, slot.service.namespace()),
+            Self::Exec { slot, .. } | Self::OneOff { slot, .. } => {
+                Remotely(WriteIn, slot.service.namespace())
+            }
             Self::Volume { volume, act } => match act {
                 // The node with the standby copy may be the only one that is left.
                 VolumeAct::Export | VolumeAct::ExportAside { .. } | VolumeAct::Promote => {

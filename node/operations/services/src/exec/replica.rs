@@ -1,26 +1,20 @@
 //! Runs a command in a local replica for the client at the other end of a stream.
 
 use dunlin_api as api;
-use dunlin_api::{
-    ErrorBody, ErrorCode, EventRecord, ExecFrame, ExecStart, ExecStarted, PING_EVERY, SILENCE,
-};
+use dunlin_api::{ErrorBody, ErrorCode, EventRecord, ExecFrame, ExecStart, ExecStarted};
 use dunlin_base::clock::wall_millis;
 use dunlin_base::streams::Stream;
 use dunlin_base::streams::frames::{self, Frames};
 use dunlin_core::io::WorkloadId;
 use dunlin_data::files;
-use dunlin_runtime::{ExecInput, ExecOrder, ExecOutput, ExecStdio, FileAct};
+use dunlin_runtime::{ExecOrder, FileAct};
 use dunlin_state::desired::Extent;
 use dunlin_state::model::{CompanionRole, SlotId};
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::mpsc;
-use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use super::stdio::converse;
 use crate::Services;
 
-/// Capacity of the input and output queues. With chunks of 16 KiB, each holds 128 KiB.
-const PIECES: usize = 8;
 /// Maximum characters of a command shown in events.
 const MAX_SHOWN: usize = 200;
 
@@ -70,7 +64,11 @@ pub async fn serve(server: &Services, stream: Stream, order: Order, stop: Cancel
     .await
     {
         Some(last) => last,
-        None => converse(server, &id, order.start, (from, &mut to), &stop).await,
+        None => {
+            let order = self::order(order.start);
+            let run = |stdio| server.runtimes.exec(&id, &order, stdio);
+            converse(run, Frames::new(from), &mut to, &stop).await
+        }
     };
     let how = match &last {
         ExecFrame::Exit(code) => format!("exit code {code}"),
@@ -186,56 +184,6 @@ fn record_event(server: &Services, slot: &SlotId, text: String) {
     });
 }
 
-/// Runs the command. Returns the last frame.
-async fn converse(
-    server: &Services,
-    id: &WorkloadId,
-    start: ExecStart,
-    (from, to): (impl AsyncRead + Unpin, &mut (impl AsyncWrite + Unpin)),
-    stop: &CancellationToken,
-) -> ExecFrame {
-    let (sender, input) = mpsc::channel(PIECES);
-    let (output, mut printed) = mpsc::channel(PIECES);
-    let cut = CancellationToken::new();
-    let stdio = ExecStdio {
-        input,
-        output,
-        cut: cut.clone(),
-    };
-    let order = order(start);
-    let mut running = std::pin::pin!(server.runtimes.exec(id, &order, stdio));
-    let mut listening = std::pin::pin!(listen(from, &sender));
-    let mut writing = std::pin::pin!(print(&mut printed, to));
-    let (mut listens, mut writes) = (true, true);
-    let ended = loop {
-        tokio::select! {
-            ended = &mut running => break ended,
-            () = &mut listening, if listens => {
-                listens = false;
-                cut.cancel();
-            }
-            // While the command runs, the writer ends only if the client has stopped reading.
-            () = &mut writing, if writes => {
-                writes = false;
-                cut.cancel();
-            }
-            () = stop.cancelled(), if !cut.is_cancelled() => cut.cancel(),
-        }
-    };
-    if writes {
-        // Flush the remaining output, unless the client has gone.
-        tokio::select! {
-            () = &mut writing => {}
-            () = &mut listening, if listens => {}
-            () = stop.cancelled() => {}
-        }
-    }
-    match ended {
-        Ok(code) => ExecFrame::Exit(code),
-        Err(reason) => ExecFrame::Failed(ErrorBody::new(ErrorCode::Refused, reason)),
-    }
-}
-
 fn order(start: ExecStart) -> ExecOrder {
     ExecOrder {
         command: start.command,
@@ -249,39 +197,5 @@ fn order(start: ExecStart) -> ExecOrder {
             api::FileAct::Read(path) => FileAct::Read(path),
             api::FileAct::Write(path) => FileAct::Write(path),
         }),
-    }
-}
-
-/// Forwards client input until the client disconnects.
-async fn listen(from: impl AsyncRead + Unpin, to: &mpsc::Sender<ExecInput>) {
-    let mut frames = Frames::new(from);
-    loop {
-        let input = match timeout(SILENCE, frames.next()).await {
-            Ok(Ok(Some(ExecFrame::Input(bytes)))) => ExecInput::Bytes(bytes),
-            Ok(Ok(Some(ExecFrame::InputEnd))) => ExecInput::End,
-            Ok(Ok(Some(ExecFrame::Resize(size)))) => ExecInput::Resize(size.rows, size.columns),
-            Ok(Ok(Some(ExecFrame::Ping))) => continue,
-            // The client has disconnected, timed out or violated the protocol.
-            Ok(Ok(_) | Err(_)) | Err(_) => return,
-        };
-        if to.send(input).await.is_err() {
-            // The command no longer reads input. A failed write or ping detects the end of the connection.
-            std::future::pending::<()>().await;
-        }
-    }
-}
-
-/// Forwards the command's output, and sends pings while there is none.
-async fn print(from: &mut mpsc::Receiver<ExecOutput>, to: &mut (impl AsyncWrite + Unpin)) {
-    loop {
-        let frame = match timeout(PING_EVERY, from.recv()).await {
-            Ok(Some(ExecOutput::Out(bytes))) => ExecFrame::Output(bytes),
-            Ok(Some(ExecOutput::Err(bytes))) => ExecFrame::Error(bytes),
-            Ok(None) => return,
-            Err(_elapsed) => ExecFrame::Ping,
-        };
-        if frames::write(to, &frame).await.is_err() {
-            return;
-        }
     }
 }

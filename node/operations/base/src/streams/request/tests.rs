@@ -21,6 +21,7 @@ fn requests() -> Vec<(Value, &'static str, &'static str)> {
     let backup = json!({"volume": volume, "id": "1", "target": "t", "at": 1, "files": 1, "bytes": 1, "added": 1});
     vec![
         (json!({"exec": {"slot": slot, "start": {"command": ["sh"]}, "confined": false}}), writer, "node"),
+        (json!({"one_off": {"slot": slot, "act": {"signal": "SIGINT"}, "confined": false, "has_cluster": false}}), writer, "node"),
         (act(json!("export")), writer, "node"),
         (act(json!({"export_aside": {"at": 1}})), writer, "node"),
         (act(json!("remove_aside")), writer, writer),
