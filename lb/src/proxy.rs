@@ -12,6 +12,7 @@ pub mod node_link;
 mod pool;
 mod relay;
 mod udp;
+mod versions;
 
 use std::io;
 use std::os::fd::AsFd;
@@ -30,7 +31,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-pub(crate) use self::carry::{Path, carry, dial};
+pub(crate) use self::carry::{DialError, Path, carry, dial};
 pub(crate) use self::counters::add;
 pub use self::counters::{LATENCY_BUCKETS, Tally};
 use self::node_link::NodeLink;
@@ -38,6 +39,7 @@ pub(crate) use self::pool::{Lease, Pool, TargetEnds, TurnedAway};
 pub use self::pool::{PortKey, PortView};
 pub(crate) use self::relay::{Wire, was_reset, with_shared};
 pub(crate) use self::udp::{Listener as UdpListener, serve as serve_udp};
+pub(crate) use self::versions::HttpVersions;
 
 /// Default timeout for connecting to one replica. It is longer than a SYN retransmission (1 s), since a loaded replica
 /// is not a dead one.

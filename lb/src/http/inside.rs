@@ -12,7 +12,7 @@ use super::body::{Answer, Upload};
 use super::router::Asked;
 use super::serve::unanswered;
 use super::steps::ClientRequest;
-use super::upstream::{Call, Ends, Speech};
+use super::upstream::{Call, Choice, Ends};
 use super::{HttpProxy, headers, say};
 use crate::proxy::{Pool, PortKey};
 
@@ -46,7 +46,8 @@ impl HttpProxy {
                 from: local,
                 to: local,
             },
-            speech: Speech::One,
+            choice: Choice::of_route(entry.route.protocol),
+            trailers: false,
             secure: table.states.get(entry.number)?.steps.secure,
             slot: None,
             identity: None,
@@ -86,7 +87,8 @@ impl HttpProxy {
                 from: incoming.arrival.from,
                 to: incoming.arrival.to,
             },
-            speech: Speech::One,
+            choice: Choice::PreferOne,
+            trailers: false,
             secure,
             slot: None,
             identity: None,

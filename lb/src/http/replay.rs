@@ -20,6 +20,11 @@ pub(super) fn is_harmless(method: &Method) -> bool {
     safe.contains(method) || [Method::PUT, Method::DELETE].contains(method)
 }
 
+/// Whether a body is certain to fit into the buffer.
+pub(super) fn fits(size: &SizeHint) -> bool {
+    size.upper().is_some_and(|bytes| bytes <= MOST as u64)
+}
+
 pub(super) struct Replay {
     head: Parts,
     kept: Arc<Mutex<Kept>>,

@@ -105,9 +105,11 @@ impl Router {
             }
         }
         for host in hosts.values_mut() {
+            host.hand_over(table);
             // A stable sort, so that on equal rank the alphabetically first service wins on every node.
             host.entries
                 .sort_by_key(|entry| std::cmp::Reverse(entry.route.rank()));
+            host.drop_unreachable();
         }
         let all = hosts.values_mut().flat_map(|host| &mut host.entries);
         for (number, entry) in all.enumerate() {
@@ -172,6 +174,48 @@ impl Router {
                 path: Some(normal.into_owned()),
             },
         }))
+    }
+}
+
+impl Host {
+    /// Of an outgoing route and its successor, keeps the one that serves now. The successor's turn comes when it has a
+    /// ready replica, or when the old service has none.
+    fn hand_over(&mut self, table: &RouteTable) {
+        let serves = |entry: &Entry| {
+            let route = table.services.get(&entry.service);
+            route.is_some_and(|route| route.wakes || !route.backends.is_empty())
+        };
+        let precedence = |entry: &Entry| match (serves(entry), entry.route.outgoing) {
+            (true, false) => 3,
+            (true, true) => 2,
+            (false, false) => 1,
+            (false, true) => 0,
+        };
+        if !self.entries.iter().any(|entry| entry.route.outgoing) {
+            return;
+        }
+        let all = self.entries.clone();
+        self.entries.retain(|entry| {
+            !all.iter().any(|other| {
+                (other.route.outgoing || entry.route.outgoing)
+                    && other.route.is_same_as(&entry.route)
+                    && precedence(other) > precedence(entry)
+            })
+        });
+    }
+
+    /// Drops the routes whose requests all go to another service, so that no list shows them as served.
+    fn drop_unreachable(&mut self) {
+        let mut kept: Vec<Arc<Entry>> = Vec::new();
+        for entry in self.entries.drain(..) {
+            let takes_all = |earlier: &Arc<Entry>| {
+                earlier.service != entry.service && earlier.route.covers(&entry.route)
+            };
+            if !kept.iter().any(takes_all) {
+                kept.push(entry);
+            }
+        }
+        self.entries = kept;
     }
 }
 

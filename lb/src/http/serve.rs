@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dunlin_model::PanelSite;
 use hyper::body::Body as _;
-use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderValue, TE, UPGRADE};
+use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderValue, UPGRADE};
 use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, Response, StatusCode, Uri, Version};
 use hyper_util::rt::TokioIo;
@@ -21,7 +21,7 @@ use super::identity::Identity;
 use super::router::{AmbiguousPath, Asked, Entry, Found};
 use super::steps::{self, ClientRequest, StepResults};
 use super::sticky::Sticky;
-use super::upstream::{Call, Ends, Lent, NoAnswer, Sender, Speech};
+use super::upstream::{Call, Choice, Ends, Lent, NoAnswer, Sender, Speech, to_one};
 use super::{HttpProxy, State, gzip, say};
 use crate::proxy::{Pool, TurnedAway, add};
 
@@ -197,7 +197,12 @@ impl HttpProxy {
                 from: incoming.arrival.from,
                 to: incoming.arrival.to,
             },
-            speech: speech(request),
+            choice: match takes_over {
+                // HTTP/2 has no upgrades.
+                Some(_) => Choice::Only(Speech::One),
+                None => Choice::of(request, entry.route.protocol),
+            },
+            trailers: hop.trailers,
             secure: state.steps.secure,
             slot: sticky.as_ref().and_then(|sticky| sticky.slot(&pool)),
             identity,
@@ -206,7 +211,7 @@ impl HttpProxy {
             && request.method() != Method::HEAD
             && gzip::takes(request.headers());
         request.body_mut().limit(taken.most.unwrap_or(u64::MAX));
-        for_service(request, call.speech, hop.trailers);
+        to_one(request);
         let (mut response, slot) = match takes_over {
             Some((protocol, client)) => {
                 let headers = request.headers_mut();
@@ -259,7 +264,7 @@ impl HttpProxy {
         request: Request<Upload>,
         client: OnUpgrade,
     ) -> Result<(Response<Answer>, Option<dunlin_model::Slot>), Box<Response<Answer>>> {
-        let sent = self.upstreams.carry(call, request).await;
+        let sent = self.upstreams.carry(call, request, None).await;
         let (mut response, mut lent) = sent.map_err(|error| unanswered(&error, call.pool))?;
         let slot = lent.slot();
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -326,7 +331,7 @@ pub(super) fn unanswered(error: &NoAnswer, pool: &Pool) -> Box<Response<Answer>>
             StatusCode::GATEWAY_TIMEOUT,
             "no replica of the service accepted the request",
         ),
-        NoAnswer::Broken => {
+        NoAnswer::Broken | NoAnswer::OtherVersion => {
             add(&pool.counters.broken, 1);
             say(
                 StatusCode::BAD_GATEWAY,
@@ -348,15 +353,6 @@ pub(super) fn unanswered(error: &NoAnswer, pool: &Pool) -> Box<Response<Answer>>
     }
 }
 
-/// Only gRPC needs HTTP/2 to the replica.
-fn speech<B>(request: &Request<B>) -> Speech {
-    let kind = request.headers().get(CONTENT_TYPE);
-    match kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
-        true => Speech::Two,
-        false => Speech::One,
-    }
-}
-
 /// Removes hop-by-hop headers and the client's claims about itself. The steps run afterwards, so that their headers
 /// survive.
 fn take_over_headers(request: &mut Request<Upload>, incoming: ClientRequest<'_>) -> Hop {
@@ -366,33 +362,6 @@ fn take_over_headers(request: &mut Request<Upload>, incoming: ClientRequest<'_>)
         request.headers_mut().insert(HOST, incoming.written.clone());
     }
     hop
-}
-
-fn for_service(request: &mut Request<Upload>, speech: Speech, trailers: bool) {
-    if speech == Speech::Two {
-        // HTTP/2 servers need these fields, which HTTP/1 conveys in other ways.
-        if trailers {
-            let value = HeaderValue::from_static("trailers");
-            request.headers_mut().insert(TE, value);
-        }
-        let host = request.headers_mut().remove(HOST);
-        let authority = host.as_ref().and_then(|host| host.to_str().ok());
-        let path = request
-            .uri()
-            .path_and_query()
-            .map_or("/", |path| path.as_str());
-        let uri = Uri::builder().scheme("http").path_and_query(path);
-        if let Ok(uri) = uri.authority(authority.unwrap_or("localhost")).build() {
-            *request.uri_mut() = uri;
-        }
-        *request.version_mut() = Version::HTTP_2;
-    } else {
-        if request.uri().authority().is_some() {
-            let path = request.uri().path_and_query().cloned();
-            *request.uri_mut() = path.map(Uri::from).unwrap_or_default();
-        }
-        *request.version_mut() = Version::HTTP_11;
-    }
 }
 
 /// Relays bytes between the two ends of an upgraded connection.

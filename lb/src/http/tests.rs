@@ -4,8 +4,10 @@ mod hostile;
 mod labels;
 mod losses;
 mod quic;
+mod repeats;
 mod simple;
 mod two;
+mod versions;
 
 use std::net::SocketAddr;
 

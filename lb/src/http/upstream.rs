@@ -2,61 +2,49 @@
 //!
 //! The balancer that serves TCP connections chooses a replica for each request, which then takes an idle connection or
 //! opens a new one. A request that never reached its replica is sent to another. A request that may have reached it is
-//! retried only if it is idempotent.
+//! repeated only if it is idempotent, and [`repeat`] decides where.
 
+mod connect;
 mod idle;
 mod plain;
 mod refused;
+mod repeat;
 mod sender;
+mod speech;
 mod stream;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dunlin_clients::Handshake;
 use dunlin_model::Slot;
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
-use hyper::{HeaderMap, Request, Response};
-use tokio::time::{Instant, timeout};
+use hyper::{Request, Response};
 use tokio_rustls::rustls::ClientConfig;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
+use self::connect::{Connected, Search, pick};
 use self::idle::Idle;
-use self::plain::{Connection, Rest};
+use self::plain::{Answered, Connection, Rest};
 pub(super) use self::sender::Sender;
+use self::sender::Sent;
+pub(super) use self::speech::{Choice, Speech, to_one};
 use self::stream::Stream;
 use super::body::{Answer, BodyError, Fault, Upload};
 use super::identity::Identity;
 use super::replay::{Replay, is_harmless};
 use super::tasks::Tasks;
-use crate::balance::{Target, source_hash};
-use crate::proxy::{Lease, Pool, Shared, TargetEnds, add, dial};
-use crate::unverified;
+use crate::balance::Target;
+use crate::proxy::{Lease, Pool, Shared, TargetEnds, add};
 
-/// Backoff before retrying once all replicas have failed, as for TCP connections.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
-const MAX_RETRY_PAUSE: Duration = Duration::from_secs(1);
-
-/// How long a replica may take for its part of a TLS handshake.
-const HANDSHAKE: Duration = Duration::from_secs(5);
-
-/// Most attempts for a request that may have reached a replica.
-const SENDS: u32 = 3;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Speech {
-    /// HTTP/1.1: one request at a time per connection.
-    One,
-    /// HTTP/2: many requests per connection, as gRPC needs.
-    Two,
-}
+/// Most connections that one request is given to. All but two of them have closed before any of it was read.
+const CONNECTIONS: u32 = 8;
 
 #[derive(Debug)]
 pub(super) enum NoAnswer {
@@ -66,6 +54,8 @@ pub(super) enum NoAnswer {
     Late,
     /// A replica may have processed the request, but sent no answer.
     Broken,
+    /// The replica speaks only HTTP/2, and the request was prepared for HTTP/1.1.
+    OtherVersion,
     /// The replica has left, and its drain time ended before it answered.
     Drained,
     /// The client did not send its whole request. Holds the fault, if known.
@@ -84,7 +74,9 @@ pub(super) struct Ends {
 pub(super) struct Call<'a> {
     pub(super) pool: &'a Arc<Pool>,
     pub(super) ends: Ends,
-    pub(super) speech: Speech,
+    pub(super) choice: Choice,
+    /// Whether the client has announced that it reads trailers.
+    pub(super) trailers: bool,
     /// Whether the replicas need TLS.
     pub(super) secure: bool,
     /// The client's previous replica, which is tried first.
@@ -108,11 +100,24 @@ trait Line: Sized {
 
     fn is_usable(&mut self) -> bool;
 
+    fn speech(call: &Call<'_>, lease: &Lease) -> Speech {
+        call.choice.speech(&lease.ends.versions)
+    }
+
+    /// Whether this kind of connection has the version that the replica needs.
+    fn suits(call: &Call<'_>, lease: &Lease) -> bool {
+        Self::speech(call, lease) == Speech::Two
+            || call.choice.speech(&lease.ends.versions) == Speech::One
+    }
+
     /// Another handle of a connection that carries several requests at a time.
     fn shared(&self) -> Option<Self> {
         None
     }
 }
+
+/// A response, and the slot of the replica that has sent it.
+type Served = (Response<Answer>, Option<Slot>);
 
 #[derive(Debug)]
 pub(super) struct Upstreams {
@@ -136,20 +141,27 @@ pub(super) struct Lent<L> {
 }
 
 impl<L> Lent<L> {
-    fn new(
+    /// Records the replica's answer.
+    fn new<B>(
         upstreams: &Arc<Upstreams>,
         call: &Call<'_>,
-        (lease, line): (Lease, L),
-        answer: &HeaderMap,
+        connected: Connected<L>,
+        answer: &Response<B>,
     ) -> Self {
+        let lease = connected.lease;
+        lease.answered(answer.status());
+        match connected.speech {
+            Speech::One => lease.ends.versions.one.set(true),
+            Speech::Two => lease.ends.versions.two.set(true),
+        }
         call.pool.counters.active.fetch_add(1, Ordering::Relaxed);
         Self {
             upstreams: Arc::clone(upstreams),
             lease: Some(lease),
-            line: Some(line),
-            way: call.way(),
+            line: Some(connected.line),
+            way: call.way(connected.speech),
             pool: Arc::clone(call.pool),
-            keep: idle::allowed_by(answer),
+            keep: idle::allowed_by(answer.headers()),
         }
     }
 
@@ -237,9 +249,9 @@ impl Upstreams {
 }
 
 impl Call<'_> {
-    fn way(&self) -> Way {
+    fn way(&self, speech: Speech) -> Way {
         Way {
-            speech: self.speech,
+            speech,
             secure: self.secure,
         }
     }
@@ -256,17 +268,21 @@ impl Upstreams {
         })
     }
 
-    /// Sends a request. Returns the response and the slot of the replica that answered.
     pub(super) async fn send(
         self: &Arc<Self>,
         call: &Call<'_>,
         request: &mut Request<Upload>,
-    ) -> Result<(Response<Answer>, Option<Slot>), NoAnswer> {
-        let repeats = is_harmless(request.method()) && request.body().is_nothing();
-        if call.speech == Speech::One && repeats {
-            return self.ask(call, request).await;
+    ) -> Result<Served, NoAnswer> {
+        let mut first = pick(call, &BTreeSet::new());
+        if is_harmless(request.method())
+            && request.body().is_nothing()
+            && call.begins_with_one(first.as_ref())
+            && let Some(served) = self.ask(call, request, first.take()).await?
+        {
+            return Ok(served);
         }
-        let (response, mut lent) = Box::pin(self.carry(call, std::mem::take(request))).await?;
+        let carried = Box::pin(self.carry(call, std::mem::take(request), first));
+        let (response, mut lent) = carried.await?;
         let slot = lent.slot();
         if response.body().is_end_stream() {
             // An empty body is never polled, so the connection is returned here.
@@ -277,229 +293,120 @@ impl Upstreams {
         Ok((response.map(|body| Answer::Stream { body, lent }), slot))
     }
 
-    /// Sends an idempotent request without a body, with retries.
+    /// Sends an idempotent request without a body in HTTP/1.1. `None` if the replica speaks only HTTP/2.
     async fn ask(
         self: &Arc<Self>,
         call: &Call<'_>,
         request: &mut Request<Upload>,
-    ) -> Result<(Response<Answer>, Option<Slot>), NoAnswer> {
-        let (mut tried, mut idle) = (BTreeSet::new(), true);
-        for _send in 0..SENDS {
-            let found = self.found::<Box<Connection>>(call, (&mut tried, idle));
-            let (lease, mut line, is_new) = found.await?;
-            let _in_flight = lease.asked(call.pool);
-            match line.ask(request, call.identity).await {
-                Ok(answered) => {
-                    lease.answered(answered.head.status());
-                    let slot = Some(lease.target.slot);
-                    let mut download = Download {
-                        lent: Lent::new(self, call, (lease, line), answered.head.headers()),
-                        rest: answered.rest,
-                        lasts: answered.lasts,
-                    };
-                    if download.is_end_stream() {
-                        download.end();
-                        return Ok((answered.head.map(|()| Answer::nothing()), slot));
-                    }
-                    let download = Box::new(download);
-                    return Ok((answered.head.map(|()| Answer::Download(download)), slot));
-                }
+        first: Option<Lease>,
+    ) -> Result<Option<Served>, NoAnswer> {
+        let mut search = Search::any();
+        let mut connected: Connected<Box<Connection>> =
+            match self.found(call, first, &mut search).await {
+                Err(NoAnswer::OtherVersion) => return Ok(None),
+                found => found?,
+            };
+        let mut is_repeat = false;
+        loop {
+            let in_flight = connected.lease.asked(call.pool);
+            match connected.line.ask(request, call.identity).await {
+                Ok(answered) => return Ok(Some(self.download(call, connected, answered))),
                 Err(error) => {
                     debug!(%error, port = %call.pool.key, "a replica broke the connection of a request");
-                    // A closed idle connection says nothing about its replica, and other idle connections may be closed
-                    // too.
-                    if is_new {
-                        tried.insert(lease.failed());
-                    }
-                    idle = false;
                 }
             }
+            if is_repeat {
+                return Err(connected.give_up());
+            }
+            if call.is_unsure(&connected.lease, Speech::One)
+                && Box::pin(self.speaks_only_two(call, &connected.lease)).await
+            {
+                return Ok(None);
+            }
+            connected = Box::pin(self.repeat(call, connected)).await?;
+            is_repeat = true;
+            drop(in_flight);
         }
-        Err(NoAnswer::Broken)
     }
 
-    /// Sends a request. Retries only if no replica has received any of it, or if it is idempotent.
+    fn download(
+        self: &Arc<Self>,
+        call: &Call<'_>,
+        connected: Connected<Box<Connection>>,
+        answered: Answered,
+    ) -> Served {
+        let slot = Some(connected.lease.target.slot);
+        let mut download = Download {
+            lent: Lent::new(self, call, connected, &answered.head),
+            rest: answered.rest,
+            lasts: answered.lasts,
+        };
+        if download.is_end_stream() {
+            download.end();
+            return (answered.head.map(|()| Answer::nothing()), slot);
+        }
+        let download = Box::new(download);
+        (answered.head.map(|()| Answer::Download(download)), slot)
+    }
+
+    /// Sends a request. Sends it again only if no replica can have acted on it, or if it is idempotent.
     pub(super) async fn carry(
         self: &Arc<Self>,
         call: &Call<'_>,
         mut request: Request<Upload>,
+        first: Option<Lease>,
     ) -> Result<(Response<Incoming>, Lent<Sender>), NoAnswer> {
         if let Some(identity) = call.identity {
             identity.insert(request.headers_mut());
         }
-        let (replay, mut request) = match is_harmless(request.method()) {
-            true => (Some(Replay::of(request)), None),
-            false => (None, Some(request)),
-        };
-        let (mut tried, mut sends) = (BTreeSet::new(), 0);
-        loop {
-            let again = || replay.as_ref().filter(|_| sends < SENDS)?.request();
-            let sending = request.take().or_else(again).ok_or(NoAnswer::Broken)?;
-            let found = self.found::<Sender>(call, (&mut tried, sends == 0));
-            let (lease, mut sender, is_new) = found.await?;
-            let _in_flight = lease.asked(call.pool);
-            let sent = tokio::select! {
-                biased;
-                sent = sender.send(sending) => sent,
-                () = lease.ends.lost.cancelled(), if replay.is_some() => {
-                    sends += 1;
-                    continue;
-                }
-            };
-            let mut failed = match sent {
-                Ok(response) => {
-                    lease.answered(response.status());
-                    let lent = Lent::new(self, call, (lease, sender), response.headers());
+        let mut may_repeat = is_harmless(request.method());
+        let mut replay: Option<Replay> = None;
+        let mut search = Search::any();
+        let mut connected: Connected<Sender> = self.found(call, first, &mut search).await?;
+        search.takes_idle = false;
+        for _connection in 0..CONNECTIONS {
+            let is_unsure = call.is_unsure(&connected.lease, connected.speech);
+            if replay.is_none() && (may_repeat || is_unsure) {
+                let kept = replay.insert(Replay::of(request));
+                request = kept.request().ok_or(NoAnswer::Broken)?;
+            }
+            let _in_flight = connected.lease.asked(call.pool);
+            let unsent = match connected.send(call, request).await? {
+                Sent::Answered(response) => {
+                    let lent = Lent::new(self, call, connected, &response);
                     return Ok((response, lent));
                 }
-                Err(failed) => failed,
+                Sent::Unsent(request) => Some(*request),
+                Sent::Broken => None,
             };
-            request = failed.take_message();
-            let error = failed.into_error();
-            // hyper also reports an ended connection task as a user error.
-            if request.is_none() && lease.ends.cut.is_cancelled() && replay.is_none() {
-                return Err(NoAnswer::Drained);
+            let is_unread = is_unsure && self.speaks_only_two(call, &connected.lease).await;
+            let is_received = unsent.is_none() && !is_unread;
+            if is_received && !may_repeat {
+                return Err(connected.give_up());
             }
-            // The client is at fault, so another replica would not help.
-            if error.is_user() && !lease.ends.cut.is_cancelled() {
-                return Err(NoAnswer::Cut(Fault::of(&error)));
-            }
-            debug!(%error, port = %call.pool.key, "a replica broke the connection of a request");
-            if is_new {
-                tried.insert(lease.failed());
-            }
-            sends += 1;
-        }
-    }
-
-    /// A connection to a replica, and whether it is new.
-    async fn found<L: Line>(
-        &self,
-        call: &Call<'_>,
-        (tried, idle): (&mut BTreeSet<Target>, bool),
-    ) -> Result<(Lease, L, bool), NoAnswer> {
-        // Most requests find an idle connection at once, and need no timer.
-        let first = match pick(call, tried) {
-            Some(lease) if idle => match self.reuse(call, &lease) {
-                Some(line) => return Ok((lease, line, false)),
-                None => Some(lease),
-            },
-            first => first,
-        };
-        let patience = self.shared.limits.patience;
-        let connection = self.connection(call, first, (tried, idle));
-        match call.pool.wait(patience, Box::pin(connection)).await {
-            Ok(found) => found.ok_or(NoAnswer::Overflow),
-            Err(_patience) => {
-                add(&call.pool.counters.unserved, 1);
-                Err(NoAnswer::Late)
-            }
-        }
-    }
-
-    fn reuse<L: Line>(&self, call: &Call<'_>, lease: &Lease) -> Option<L> {
-        match call.pool.names_client() {
-            true => None,
-            false => L::idle(self).take(&lease.target, call.way()),
-        }
-    }
-
-    /// Tries replicas in turn, from `first` on, without a time limit. `None` if too many requests are already waiting.
-    async fn connection<L: Line>(
-        &self,
-        call: &Call<'_>,
-        mut first: Option<Lease>,
-        (tried, idle): (&mut BTreeSet<Target>, bool),
-    ) -> Option<(Lease, L, bool)> {
-        let pool = call.pool;
-        let mut pause = RETRY_PAUSE;
-        let mut queued = None;
-        loop {
-            let mut found = first.take().or_else(|| pick(call, tried));
-            if found.is_none() {
-                // Subscribes before the second pick, so that no change is missed.
-                let changed = pool.changed();
-                let mut changed = std::pin::pin!(changed);
-                changed.as_mut().enable();
-                found = pick(call, tried);
-                if found.is_none() {
-                    if queued.is_none() {
-                        queued = Some(pool.queue()?);
-                    }
-                    tried.clear();
-                    pause = match timeout(pause, changed).await {
-                        Ok(()) => RETRY_PAUSE,
-                        Err(_elapsed) => (pause * 2).min(MAX_RETRY_PAUSE),
-                    };
-                }
-            }
-            let Some(lease) = found else {
-                continue;
+            let Some(again) = unsent.or_else(|| replay.as_ref()?.request()) else {
+                return Err(if is_unread {
+                    NoAnswer::Broken
+                } else {
+                    connected.give_up()
+                });
             };
-            if idle && let Some(line) = self.reuse(call, &lease) {
-                return Some((lease, line, false));
-            }
-            let begun = Instant::now();
-            match Box::pin(self.open(call, &lease)).await {
-                Ok(line) => {
-                    lease.connected(begun.elapsed());
-                    return Some((lease, line, true));
-                }
-                Err(error) => {
-                    let address = lease.target.address;
-                    debug!(%error, %address, "a replica could not be connected to; trying another");
-                    tried.insert(lease.failed());
-                }
-            }
-        }
-    }
-
-    async fn open<L: Line>(&self, call: &Call<'_>, lease: &Lease) -> io::Result<L> {
-        // One connection serves many clients, which headers identify, so it uses this host's address.
-        let own = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let ends = match call.pool.names_client() {
-            true => (call.ends.from, call.ends.to),
-            false => (own, own),
-        };
-        let path = dial(
-            &self.shared,
-            call.pool,
-            &lease.target,
-            ends,
-            Handshake::Complete,
-        )
-        .await;
-        let mut stream = Stream::try_from(path.map_err(io::Error::other)?)?;
-        if call.secure {
-            let (index, protocol): (usize, &[u8]) = match call.speech {
-                Speech::One => (0, b"http/1.1"),
-                Speech::Two => (1, b"h2"),
+            request = again;
+            connected = if is_received {
+                may_repeat = false;
+                self.repeat(call, connected).await?
+            } else if is_unread {
+                self.found(call, Some(connected.lease), &mut search).await?
+            } else {
+                search.tried.extend(connected.blame());
+                self.found(call, None, &mut search).await?
             };
-            // Traffic to a replica stays on this host or uses the encrypted node link, so its certificate, usually
-            // self-signed by its image, would prove nothing more.
-            let known = self.tls[index].get_or_init(|| unverified::client(protocol));
-            let tls = known.as_ref().ok_or(io::ErrorKind::Unsupported)?;
-            let secured = stream.secured(tls, lease.target.address.ip());
-            stream = timeout(HANDSHAKE, secured).await??;
         }
-        let ends = (&*lease.ends, &self.tasks);
-        let line = L::on(stream, call.way(), ends).await?;
-        if let Some(shared) = line.shared() {
-            L::idle(self).keep(lease.target, call.way(), shared, idle::LONGEST);
-        }
-        Ok(line)
+        Err(NoAnswer::Broken)
     }
 
     pub(super) fn reap(&self) {
         self.plain.reap();
         self.others.reap();
     }
-}
-
-/// Picks the client's previous replica if possible, or else any.
-fn pick(call: &Call<'_>, tried: &BTreeSet<Target>) -> Option<Lease> {
-    let source = source_hash(call.ends.from.ip());
-    let of = |only| call.pool.pick(tried, (only, source)).ok();
-    let before = call.slot.and_then(|slot| of(Some(slot)));
-    before.or_else(|| of(None))
 }

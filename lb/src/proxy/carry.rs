@@ -56,6 +56,14 @@ pub(crate) enum DialError {
     Late,
 }
 
+impl DialError {
+    /// Whether the replica's node could not be asked. A timeout does not count, since a container that has ended is
+    /// silent too.
+    pub(crate) fn is_of_node(&self) -> bool {
+        matches!(self, Self::NodeLink(error) if !matches!(error, NodeLinkError::Answer(_)))
+    }
+}
+
 /// Connects a client's TCP connection to a replica and relays it until it ends.
 pub(crate) async fn carry(
     stream: TcpStream,

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::counters::{Counters, Open, Tally, add};
+use super::versions::HttpVersions;
 use crate::balance::{self, Ask, Balancer, Candidate, Distance, Pick, Rules, Target, TargetView};
 
 /// How long a connection may wait for the first replica of a service that scales from zero. It covers a decision, an
@@ -107,7 +109,7 @@ struct Cut {
     due: Option<Instant>,
 }
 
-/// Notifies connections of a replica's end.
+/// What the connections to a replica share: the notice of its end, and what is known of it.
 #[derive(Debug)]
 pub(crate) struct TargetEnds {
     /// Cancelled when the replica has left and the drain time is over.
@@ -115,6 +117,9 @@ pub(crate) struct TargetEnds {
     /// Cancelled with `cut`, or as soon as the replica's node may have died. Requests that can be retried elsewhere
     /// should then be retried.
     pub(crate) lost: CancellationToken,
+    /// Whether the replica has left because of an update, a move or a lower scale.
+    is_retired: AtomicBool,
+    pub(crate) versions: HttpVersions,
 }
 
 impl Default for TargetEnds {
@@ -126,7 +131,18 @@ impl Default for TargetEnds {
 impl TargetEnds {
     pub(crate) fn of(cut: CancellationToken) -> Self {
         let lost = cut.child_token();
-        Self { cut, lost }
+        Self {
+            cut,
+            lost,
+            is_retired: AtomicBool::new(false),
+            versions: HttpVersions::default(),
+        }
+    }
+
+    /// Whether a broken connection is explained by the cluster retiring the replica, or losing its node.
+    pub(crate) fn has_other_cause(&self) -> bool {
+        self.is_retired.load(Ordering::Relaxed)
+            || self.lost.is_cancelled() && !self.cut.is_cancelled()
     }
 }
 
@@ -193,13 +209,10 @@ impl Pool {
         }
         // A program may close an undeclared port and keep serving connected clients.
         let declared = route.declared().iter().any(|port| self.key.is(port));
-        let is_there = |target: &Target| {
-            let of = |b: &Backend| (b.slot, b.node, b.epoch);
-            let target = (target.slot, target.node, target.epoch);
-            !declared && route.backends.iter().any(|backend| of(backend) == target)
-        };
+        let is_there = |target: &Target| !declared && is_among(target, &route.backends);
         let serves = |target: &Target| table.nodes.get(&target.node).is_some_and(|n| n.serving);
         inner.note_departures(is_there, serves);
+        inner.note_retirements(&route.retiring);
         drop(inner);
         self.changed.notify_waiters();
     }
@@ -276,6 +289,17 @@ impl Pool {
 
     pub(crate) fn has_targets(&self) -> bool {
         self.lock().balancer.has_targets()
+    }
+
+    /// One target of each ready replica that has none among `tried`.
+    pub(crate) fn others(&self, tried: &BTreeSet<Target>) -> Vec<Target> {
+        let views: Vec<TargetView> = self.lock().balancer.views(self.now()).collect();
+        let listed = views.iter().filter(|view| view.listed);
+        let mut others: Vec<Target> = listed.map(|view| view.target).collect();
+        let replica = |target: &Target| (target.slot, target.node, target.epoch);
+        others.retain(|other| tried.iter().all(|one| replica(one) != replica(other)));
+        others.dedup_by_key(|target| replica(target));
+        others
     }
 
     pub(crate) fn policy(&self) -> Arc<TrafficPolicy> {
@@ -382,10 +406,7 @@ impl Pool {
     }
 
     pub(crate) fn is_used(&self) -> bool {
-        self.counters
-            .active
-            .load(std::sync::atomic::Ordering::Relaxed)
-            > 0
+        self.counters.active.load(Ordering::Relaxed) > 0
     }
 
     pub(crate) fn view(&self) -> PortView {
@@ -435,6 +456,22 @@ impl Inner {
             }
         }
     }
+
+    /// The mark outlasts the replica's claim, since its connections may break a moment later.
+    fn note_retirements(&self, retiring: &[Backend]) {
+        for (target, cut) in &self.cuts {
+            let retires = is_among(target, retiring);
+            if retires || self.balancer.is_listed(target) {
+                cut.ends.is_retired.store(retires, Ordering::Relaxed);
+            }
+        }
+    }
+}
+
+fn is_among(target: &Target, backends: &[Backend]) -> bool {
+    backends.iter().any(|backend| {
+        backend.slot == target.slot && backend.node == target.node && backend.epoch == target.epoch
+    })
 }
 
 /// A connection counted for a replica; dropping it ends the count, whatever happens to its task.
@@ -455,13 +492,19 @@ impl Lease {
     }
 
     pub(crate) fn failed(self) -> Target {
+        self.eject();
+        self.target
+    }
+
+    pub(crate) fn eject(&self) {
         add(&self.pool.counters.retries, 1);
-        let target = self.target;
-        let (entropy, now) = (rand::random(), self.pool.now());
+        let now = self.pool.now();
         let mut inner = self.pool.lock();
-        inner.balancer.failed(&target, entropy, now);
-        drop(inner);
-        target
+        inner.balancer.failed(&self.target, rand::random(), now);
+    }
+
+    pub(crate) fn is_listed(&self) -> bool {
+        self.pool.lock().balancer.is_listed(&self.target)
     }
 
     /// Reports an HTTP request to the balancer, and counts it as open while the result lives.

@@ -391,3 +391,47 @@ const PIECES: &[&str] = &[
     "%",
     "%25",
 ];
+
+#[test]
+fn an_outgoing_route_serves_until_its_successor_is_ready() {
+    let outgoing = HttpRoute {
+        outgoing: true,
+        priority: Some(5),
+        ..route("a.org", "")
+    };
+    let ready = dunlin_model::route::Backend {
+        slot: dunlin_model::Slot::Replica(0),
+        node: dunlin_model::NodeId::from_bytes([1; 32]),
+        epoch: 1,
+        endpoints: Vec::new(),
+    };
+    for new in ["a/api", "a/website"] {
+        for (are_ready, owner) in [
+            (vec!["a/app"], "a/app"),
+            (vec!["a/app", new], new),
+            (vec![new], new),
+            (vec![], new),
+        ] {
+            let old = ("a/app", vec![outgoing.clone()]);
+            let mut table = table(vec![old, (new, vec![route("a.org", "")])]);
+            for name in &are_ready {
+                let service = table.services.get_mut(&name.parse().unwrap());
+                service.unwrap().backends.push(ready.clone());
+            }
+            let router = Router::new(&table);
+            assert_eq!(found(&router, "a.org", "/").unwrap(), owner);
+            assert_eq!(router.entries().count(), 1, "{are_ready:?}");
+        }
+    }
+}
+
+#[test]
+fn a_route_that_another_service_has_too_is_listed_once() {
+    let router = Router::new(&table(vec![
+        ("a/one", vec![route("a.org", "")]),
+        ("a/two", vec![route("a.org", ""), route("a.org", "/two")]),
+    ]));
+    let entries = router.entries();
+    let listed = entries.map(|entry| format!("{}{}", entry.service, entry.route.path));
+    assert_eq!(listed.collect::<Vec<_>>(), ["a/two/two", "a/one"]);
+}

@@ -29,7 +29,9 @@ fn upload(method: Method, bytes: usize) -> Request<Full<Bytes>> {
 
 #[tokio::test]
 async fn a_replica_that_is_gone_costs_no_request() {
-    let all = vec![gone().await, breaking(20).await, replica("good").await];
+    let mut all = vec![gone().await, breaking(20).await];
+    // A request that a replica has received is not repeated on the last one.
+    all.extend([replica("good").await, replica("good").await]);
     let mut house = House::with(vec![("web", at("a.lan"), all)], Certificates::default()).await;
     for _each in 0..20 {
         let (status, text) = house.get("a.lan", "/").await;
@@ -84,7 +86,11 @@ async fn an_upload_is_sent_again_if_that_does_no_harm() {
             (
                 "web",
                 at("a.lan"),
-                vec![breaking(20_000).await, replica("good").await],
+                vec![
+                    breaking(20_000).await,
+                    replica("good").await,
+                    replica("good").await,
+                ],
             ),
             ("other", at("b.lan"), vec![breaking(20_000).await]),
         ],

@@ -28,8 +28,8 @@ use super::super::identity::Identity;
 use super::super::tasks::Tasks;
 use super::idle::Idle;
 use super::stream::Stream;
-use super::{Line, Upstreams, Way};
-use crate::proxy::TargetEnds;
+use super::{Call, Line, Speech, Upstreams, Way};
+use crate::proxy::{Lease, TargetEnds};
 
 /// Largest response head in bytes, and most headers in it. nginx accepts 8 kB by default.
 const MAX_HEAD: usize = 64 * 1024;
@@ -75,6 +75,10 @@ impl Line for Box<Connection> {
 
     async fn on(stream: Stream, _way: Way, (ends, _): (&TargetEnds, &Tasks)) -> io::Result<Self> {
         Ok(Self::new(Connection::new(stream, ends)))
+    }
+
+    fn speech(_call: &Call<'_>, _lease: &Lease) -> Speech {
+        Speech::One
     }
 
     /// A connection is reusable if it is open and has no unread data.

@@ -5,18 +5,19 @@ use std::io;
 use std::sync::Arc;
 
 use hyper::body::Incoming;
-use hyper::client::conn::{TrySendError, http1, http2};
+use hyper::client::conn::{http1, http2};
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::super::body::Upload;
+use super::super::body::{Fault, Upload};
+use super::super::replay::is_harmless;
 use super::super::tasks::Tasks;
 use super::idle::{FOR_UPLOADS, Idle};
 use super::refused::Refusable;
 use super::stream::Stream;
-use super::{Lent, Line, Speech, Upstreams, Way};
+use super::{Call, Connected, Lent, Line, NoAnswer, Speech, Upstreams, Way};
 use crate::proxy::TargetEnds;
 
 pub(in super::super) enum Sender {
@@ -30,16 +31,47 @@ impl fmt::Debug for Sender {
     }
 }
 
-impl Sender {
-    #[expect(clippy::result_large_err, reason = "hyper returns the unsent request")]
+/// What has become of a request.
+pub(super) enum Sent {
+    Answered(Response<Incoming>),
+    /// The connection had closed before any of it was written.
+    Unsent(Box<Request<Upload>>),
+    /// The replica may have received it.
+    Broken,
+}
+
+impl Connected<Sender> {
+    /// Fails if the client is at fault, so that another replica would not help.
     pub(super) async fn send(
         &mut self,
-        request: Request<Upload>,
-    ) -> Result<Response<Incoming>, TrySendError<Request<Upload>>> {
-        match self {
-            Self::One(sender) => sender.try_send_request(request).await,
-            Self::Two(sender) => sender.try_send_request(request).await,
+        call: &Call<'_>,
+        mut request: Request<Upload>,
+    ) -> Result<Sent, NoAnswer> {
+        call.translate(&mut request, self.speech);
+        let ends = &self.lease.ends;
+        let is_harmless = is_harmless(request.method());
+        let sending = async {
+            match &mut self.line {
+                Sender::One(sender) => sender.try_send_request(request).await,
+                Sender::Two(sender) => sender.try_send_request(request).await,
+            }
+        };
+        let mut failed = tokio::select! {
+            biased;
+            sent = sending => match sent {
+                Ok(response) => return Ok(Sent::Answered(response)),
+                Err(failed) => failed,
+            },
+            () = ends.lost.cancelled(), if is_harmless => return Ok(Sent::Broken),
+        };
+        let unsent = failed.take_message();
+        let error = failed.into_error();
+        // hyper also reports an ended connection task as a user error.
+        if error.is_user() && !ends.cut.is_cancelled() {
+            return Err(NoAnswer::Cut(Fault::of(&error)));
         }
+        debug!(%error, port = %call.pool.key, "a replica broke the connection of a request");
+        Ok(unsent.map_or(Sent::Broken, |request| Sent::Unsent(Box::new(request))))
     }
 }
 
