@@ -3,6 +3,7 @@
 //! The daemon proposes only a [`Checked`] change, so the answer is the same through every front.
 
 mod data;
+pub mod filters;
 pub mod global;
 mod labels;
 mod networks;
@@ -40,6 +41,10 @@ pub trait Before {
     /// The members, with the labels that they have in this state.
     fn fleet(&self, _state: &Desired) -> Fleet {
         Fleet::clone(&self.desired().fleet)
+    }
+    /// The members that have reported their networks, also those that are away.
+    fn hosts(&self) -> Vec<filters::Host> {
+        Vec::new()
     }
     /// Whether a stopped service has a replica that has not ended yet, or whose node is away.
     fn may_still_run(&self, _service: &ServiceKey) -> bool {
@@ -134,6 +139,7 @@ pub fn assess(
         LazyCell::new(|| cluster.data()),
         LazyCell::new(|| cluster.removed()),
     );
+    let hosts = cluster.hosts();
     for (key, new) in touched
         .iter()
         .filter_map(|key| after.services.get_key_value(key))
@@ -151,6 +157,7 @@ pub fn assess(
         risks.extend(networks::risk(&change));
         risks.extend(stages::risk(&change));
         risks.extend(rules::bypassed(&change));
+        risks.extend(filters::opened(&change, &hosts));
         risks.extend(routes::outdated(&change));
         risks.extend(routes::added(cluster, &change, || &removed));
         let old = match before.services.get(key) {

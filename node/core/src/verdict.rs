@@ -27,6 +27,7 @@ mod reverted;
 mod risks;
 mod settings;
 mod sites;
+mod unfiltered;
 mod updates;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -105,6 +106,7 @@ pub mod rule {
     pub const NO_BACKUP: &str = "no-backup";
     pub const UNSAVED: &str = "unsaved-data";
     pub const NO_FAILOVER: &str = "no-failover";
+    pub const UNFILTERED: &str = "port-unfiltered";
     pub const MISPLACED: &str = "misplaced";
     pub const STARTED_EMPTY: &str = "started-empty";
     pub const OLDER_COPY: &str = "older-copy";

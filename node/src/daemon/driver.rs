@@ -379,6 +379,7 @@ impl Driver {
             Request::Report(part) => self.input(Input::Report(part)),
             Request::Copies(copies) => self.input(Input::Copies(copies)),
             Request::Measured(samples) => self.input(Input::Measured(samples)),
+            Request::Packets(facts) => self.input(Input::Packets(facts)),
             Request::Problems(problems) => self.input(Input::Problems(problems)),
             Request::Notified { id, delivered } => self.input(Input::Notified { id, delivered }),
             Request::Scheduled(answer) => self.input(Input::Scheduled(answer)),

@@ -306,6 +306,7 @@ fn assemble(
     let joining = joining.mapping(&net.tunnel, NonZeroU16::new(config.port).filter(|_| maps));
     let dns = (built.naming).map(|n| n.serving(routes.clone(), runtimes_handle.clone()));
     runtimes_handle.follow_rules(&routes);
+    handle.read_filters_with(&runtimes_handle);
     runtimes_handle.spare_members(Arc::new(handle.clone()));
     let context = Context {
         node,

@@ -196,9 +196,12 @@ impl Draft {
                 self.submission.options.share_data,
                 decision.request.accept.clone(),
             );
-            // The plan lacks the data that a takeover brings, so only the deploy itself can tell its risks.
+            // The plan lacks the data that a takeover brings, so only the deploy itself can tell the risks to data.
+            let is_certain = |question: &ErrorBody| {
+                !takes_over || super::takeover::opens_unasked(question, &decision.request.accept)
+            };
             if let Some(question) =
-                question.filter(|question| !takes_over && !accepted.covers(question))
+                question.filter(|question| is_certain(question) && !accepted.covers(question))
             {
                 self.confirm(question, context)?;
             }

@@ -3,15 +3,17 @@
 //! The first deploy of a project asks the user's `docker` command for the project's containers and volumes. It never
 //! starts an empty volume next to one with data unless the user says so. A takeover stops the old containers, copies
 //! their volumes into the cluster's volumes, and deploys. The old containers are kept, stopped, with their volumes
-//! untouched. If anything fails before the cluster has the services, they are started again.
+//! untouched; those with a `container_name` are renamed. If anything fails before the cluster has the services, they are started again.
 //!
 //! In the same way, a later deploy copies the files of a folder that the file has turned into a volume.
 
+mod callers;
 mod copy;
 mod docker;
 mod find;
 mod folders;
 mod interrupts;
+mod schedules;
 #[cfg(test)]
 mod tests;
 mod variables;
@@ -19,9 +21,9 @@ mod variables;
 use std::io::IsTerminal as _;
 
 use clap::Args;
-use dunlin_api::{ProjectSummary, VolumeTarget};
+use dunlin_api::{ErrorBody, ProjectSummary, VolumeTarget};
 use dunlin_compose::Project;
-use dunlin_state::model::{ProjectKey, ServiceKey, VolumeId};
+use dunlin_state::model::{Consent, ProjectKey, RiskKind, ServiceKey, VolumeId};
 
 use crate::context::Context;
 use crate::failure::Failure;
@@ -72,6 +74,7 @@ pub(super) async fn offer(
     };
     if found.is_none() && (!exists || args.take_over) {
         found = find::find(project, context).await?;
+        callers::check(project, found.as_ref(), snapshot, context)?;
     }
     let Some(found) = found else {
         if args.take_over {
@@ -92,7 +95,7 @@ pub(super) async fn offer(
                 "warning: nothing is copied from {data}, since the cluster has these volumes already. If it lacks their data, {hint}"
             ))?;
         }
-        return Ok(Takeover::default());
+        return Ok(Takeover(found.only_names()));
     }
     if !found.others.is_empty() {
         let others = found.others.join(", ");
@@ -131,6 +134,13 @@ pub(super) async fn offer(
         });
     }
     Ok(Takeover(Some(found)))
+}
+
+/// Whether a plan's refusal is about a port or route that would open, which no copied data can change.
+pub(super) fn opens_unasked(question: &ErrorBody, accept: &str) -> bool {
+    let consent = Consent::default().and(accept, false);
+    let mut risks = question.risks().into_iter().flat_map(|all| all.split(','));
+    risks.any(|risk| risk.starts_with(RiskKind::OpenRoute.name()) && !consent.names(risk))
 }
 
 fn start_over(project: &Project) -> String {
@@ -301,6 +311,15 @@ impl Holding {
 }
 
 impl Found {
+    /// What is left to do if the containers are stopped and no data is to be copied.
+    fn only_names(self) -> Option<Self> {
+        self.in_the_way().next()?;
+        Some(Self {
+            moves: Vec::new(),
+            ..self
+        })
+    }
+
     /// Returns a description of the findings, the question for the user, and a hint at the flags that answer it.
     fn offer(&self) -> (String, &'static str, &'static str) {
         match self.is_ours {
@@ -352,10 +371,19 @@ impl Found {
             &["update", "--restart", "no"],
             self.all().filter(|c| c.restarts()),
         )
-        .await
+        .await?;
+        for old in self.in_the_way() {
+            let aside = format!("{}-compose-{:.6}", old.name, old.id);
+            docker(&["rename", &old.id, &aside]).await?;
+        }
+        Ok(())
     }
 
     async fn start(&self) -> Result<(), Failure> {
+        for old in self.in_the_way() {
+            // It still has its name if the takeover has failed early.
+            let _unchanged = docker(&["rename", &old.id, &old.name]).await;
+        }
         for container in self.all().filter(|container| container.restarts()) {
             let words = ["update", "--restart", &container.restart];
             each(&words, std::iter::once(container)).await?;

@@ -6,6 +6,7 @@ use dunlin_state::model::{HeldVolume, ServiceKey};
 use super::Engine;
 use crate::cluster::liveness::NodeHealth;
 use crate::risks::Before;
+use crate::risks::filters::Host;
 use crate::services::instances;
 
 impl Before for Engine {
@@ -31,6 +32,12 @@ impl Before for Engine {
 
     fn fleet(&self, state: &Desired) -> Fleet {
         instances::fleet_of(state, self.controller.view())
+    }
+
+    fn hosts(&self) -> Vec<Host> {
+        let registers = self.observed();
+        let members = registers.filter(|one| self.health(one.node) != NodeHealth::Left);
+        members.filter_map(|one| Host::of(one)).collect()
     }
 
     fn may_still_run(&self, service: &ServiceKey) -> bool {

@@ -14,8 +14,13 @@ use super::{Before, Change};
 
 const FIX: &str = "protect the route again";
 
+const CLIENTS: &str = "list of clients";
+
+pub(super) fn has_list_of_clients(route: &HttpRoute) -> bool {
+    guards(route).contains(CLIENTS)
+}
+
 fn guards(route: &HttpRoute) -> BTreeSet<&'static str> {
-    const CLIENTS: &str = "list of clients";
     let steps = route.steps.iter().filter_map(|step| match step {
         HttpStep::BasicAuth { .. } | HttpStep::ForwardAuth { .. } | HttpStep::Unknown => {
             Some("login")

@@ -24,6 +24,7 @@ pub(super) fn faults(view: &ClusterView, wall: u64) -> impl Iterator<Item = Faul
         .chain(data::failovers(view, wall))
         .chain(failover::risks(view))
         .chain(super::misplaced::risks(view))
+        .chain(super::unfiltered::risks(view))
 }
 
 pub(super) fn risk(rule: &str, subject: &str, title: String, next: String) -> Fault {

@@ -276,6 +276,7 @@ impl<'n> Reader<'n> {
         match name {
             "container_name" => {
                 self.written.container_name = report.given(field).map(str::to_owned);
+                self.spec.policy.container_name = self.written.container_name.clone();
                 if let Some(name) = &self.written.container_name {
                     names::add(report, field, name, key, further);
                 }

@@ -13,6 +13,7 @@ pub(crate) mod carry;
 mod edits;
 mod enclosure;
 mod home;
+pub(crate) mod host_calls;
 mod job_files;
 mod paths;
 pub(crate) mod project_home;

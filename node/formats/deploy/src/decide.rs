@@ -119,6 +119,7 @@ pub fn decide(
     let facts =
         &binds::project_home::resolve(&mut project, &options.kind, facts, snapshot, &mut notes);
     let placed = binds::place(&mut project, (options, facts), snapshot, &mut notes)?;
+    binds::host_calls::pin(&mut project, snapshot, &mut notes);
     let registries = images::registries(&project);
     let questions = images::settle(&mut project, (facts, options.pull), snapshot, &mut notes)?;
     if !questions.is_empty() {

@@ -229,6 +229,8 @@ fn record(
         ImageRef::shown(&present.image).clone_into(&mut spec.image);
     }
     spec.policy.docker = Some(record);
+    // Swarm ignores it.
+    spec.policy.container_name = None;
     spec.runtime = RuntimeKind::Docker;
 }
 

@@ -270,6 +270,10 @@ async fn ask_engine(
             format!("{} {details}", rest.first().unwrap_or(&"rm")).trim_end(),
         );
     }
+    if let (["stop"], Some(container)) = (rest, task.container()) {
+        // As in Swarm, a task that is stopped restarts by its policy.
+        exchange.front.services.runtimes.expect_stop(container);
+    }
     if rest == ["exec"] {
         wait_until_thawed(exchange, task).await?;
     }

@@ -115,6 +115,7 @@ use bridges::Bridges;
 use clients::Clients;
 use connect::Places;
 use fence::Fences;
+pub use filters::WeakRuntimes;
 use health::ImageChecks;
 use images::Images;
 use lost::LostRules;

@@ -101,6 +101,7 @@ pub use registry::Access as RegistryAccess;
 
 pub use usage::Usage;
 
+pub use docker::WeakRuntimes;
 pub use docker::{HIDDEN_ADVICE, MemberAddresses, RoutingRules, engines_of_users, forget_rules};
 pub use network::translation::{Detour, KernelCalls, KernelPorts, ServicePort};
 

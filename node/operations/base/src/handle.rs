@@ -63,6 +63,8 @@ pub enum Request {
     Volume(VolumeEvent),
     Handover(Change),
     Copies(Vec<StandbyCopy>),
+    /// The facts of this host's network, which a question that follows must see.
+    Packets(Arc<dunlin_state::model::PacketFacts>),
     Report(ReportPart),
     /// Measured load of autoscaled services.
     Measured(BTreeMap<ServiceKey, Load>),
@@ -208,6 +210,7 @@ pub struct EngineHandle {
     reviewer: Arc<OnceLock<Weak<dyn Reviewer>>>,
     safeguard: Arc<OnceLock<Weak<dyn Safeguard>>>,
     vault: Arc<OnceLock<Arc<dunlin_runtime::SecretVault>>>,
+    runtimes: Arc<OnceLock<dunlin_runtime::WeakRuntimes>>,
 }
 
 impl MemberAddresses for EngineHandle {
@@ -229,6 +232,7 @@ impl EngineHandle {
                 reviewer: Arc::default(),
                 safeguard: Arc::default(),
                 vault: Arc::default(),
+                runtimes: Arc::default(),
             },
             queue,
         )

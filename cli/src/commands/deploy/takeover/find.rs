@@ -24,6 +24,8 @@ pub(super) struct Found {
     /// Names of running containers that block the takeover: they use these volumes and belong to another project, or to
     /// a Swarm stack, which would restart them.
     pub(super) others: Vec<String>,
+    /// The `container_name` of each service that has one.
+    pub(super) names: BTreeSet<String>,
 }
 
 /// A volume of the engine or a folder of this host, and the volume of the cluster that gets its data.
@@ -38,6 +40,7 @@ pub(super) struct Move {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Container {
     pub(super) id: String,
+    pub(super) name: String,
     pub(super) service: String,
     /// The container's number in its service, from 1.
     pub(super) number: u32,
@@ -59,6 +62,11 @@ impl Container {
 impl Found {
     pub(super) fn all(&self) -> impl Iterator<Item = &Container> {
         self.containers.iter().flatten()
+    }
+
+    /// The containers whose names the cluster's containers need.
+    pub(super) fn in_the_way(&self) -> impl Iterator<Item = &Container> {
+        self.all().filter(|one| self.names.contains(&one.name))
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -87,15 +95,20 @@ impl Found {
     }
 }
 
+/// The project's name in Docker Compose.
+pub(super) fn docker_name(project: &Project) -> &str {
+    match project.origin.docker_name.as_str() {
+        "" => &project.name,
+        name => name,
+    }
+}
+
 /// Queries the engine. `None` if there is no engine or it has nothing of the project.
 pub(super) async fn find(
     project: &Project,
     context: &mut Context,
 ) -> Result<Option<Found>, Failure> {
-    let name = match project.origin.docker_name.as_str() {
-        "" => &project.name,
-        name => name,
-    };
+    let name = docker_name(project);
     let label = format!("label=com.docker.compose.project={name}");
     let asked = first(&["ps", "--all", "--quiet", "--no-trunc", "--filter", &label]).await;
     let ids = match asked {
@@ -129,7 +142,11 @@ pub(super) async fn find(
     }
     let others = others(&containers, &moves).await?;
     let containers = steps(project, containers);
+    let policies = project.services.iter().map(|one| &one.spec.policy);
     Ok(Some(Found {
+        names: policies
+            .filter_map(|one| one.container_name.clone())
+            .collect(),
         containers,
         moves,
         others,
@@ -155,6 +172,8 @@ async fn others(containers: &[Container], moves: &[Move]) -> Result<Vec<String>,
 #[serde(rename_all = "PascalCase")]
 struct Inspected {
     id: String,
+    #[serde(default)]
+    name: String,
     state: State,
     config: Config,
     #[serde(default)]
@@ -224,6 +243,7 @@ pub(super) fn containers(text: &str) -> Result<Vec<Container>, Failure> {
         };
         Container {
             id: one.id,
+            name: one.name.trim_start_matches('/').to_owned(),
             // A one-off container uses the volumes of its service, and has none of its own that matter.
             service: match label("oneoff").as_deref() {
                 Some("True") => String::new(),

@@ -21,6 +21,10 @@ volumes:
 ";
 
 fn project() -> Project {
+    read(COMPOSE)
+}
+
+pub(super) fn read(text: &str) -> Project {
     let variables = BTreeMap::new();
     let context = compose::Context {
         file: "compose.yaml",
@@ -30,13 +34,14 @@ fn project() -> Project {
         variables: &variables,
         files: &Disk,
     };
-    compose::parse(COMPOSE, &context).unwrap()
+    compose::parse(text, &context).unwrap()
 }
 
 fn container(service: &str, number: u32, volumes: &[(&str, &str)]) -> Container {
     let volumes = volumes.iter();
     Container {
         id: format!("{service}-{number}"),
+        name: format!("shop-{service}-{number}"),
         service: service.to_owned(),
         number,
         running: true,

@@ -281,6 +281,9 @@ impl Controller {
 
     pub fn packets_changed(&mut self, facts: Arc<PacketFacts>, now: Now) -> Outbox {
         let mut out = self.outbox();
+        if self.view.host.facts.packets.as_ref() == Some(&facts) {
+            return out;
+        }
         self.view.host.facts.packets = Some(facts);
         self.publish_own(now);
         self.settle(now, &mut out);

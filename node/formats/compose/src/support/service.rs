@@ -53,7 +53,7 @@ pub const SERVICE: Section = Section {
         yes("configs", "for processes in `$DUNLIN_CONFIGS_DIR`"),
         yes(
             "container_name",
-            "an alias of the service; containers are named after service, slot and epoch",
+            "an alias of the service, and [the name of its first replica's container](../start/from-compose.md#scripts-and-tools)",
         ),
         skip("cpu_count", "use `cpus`"),
         skip("cpu_percent", "use `cpus`"),
@@ -78,7 +78,7 @@ pub const SERVICE: Section = Section {
         ),
         yes(
             "extra_hosts",
-            "`host-gateway` is the node that runs the replica",
+            "`host-gateway` is the node that runs the replica, so [the service stays there](../start/from-compose.md#programs-of-the-host)",
         ),
         yes(
             "gpus",

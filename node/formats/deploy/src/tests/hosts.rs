@@ -364,3 +364,26 @@ fn a_silent_registry_blocks_no_deploy_but_a_missing_tag_does() {
         "{refusal}"
     );
 }
+
+#[test]
+fn a_service_that_calls_its_host_stays_there() {
+    let file = |more: &str| {
+        format!("services: {{web: {{image: a, extra_hosts: ['outer:host-gateway'], {more}}}}}")
+    };
+    let pins = |more: &str, before: Before<'_>| {
+        let all = constraints(&deploy(&file(more), before).unwrap()).remove(0);
+        let pins = all.into_iter().filter(|one| one.starts_with("node.id"));
+        pins.collect::<Vec<_>>().join(" and ")
+    };
+    assert_eq!(pins("", &[]), on("n6"));
+    assert_eq!(pins("deploy: {mode: global}", &[]), "");
+    let labelled = "deploy: {placement: {constraints: [node.labels.disk == ssd]}}";
+    assert_eq!(pins(labelled, &[]), "");
+
+    let pinned = deploy(&file(""), &[]).unwrap().request.services.remove(0);
+    assert_eq!(pins("", &[("web", pinned.spec.clone(), "")]), on("n6"));
+    let mut unpinned = pinned.spec;
+    let all = &mut unpinned.placement.constraints;
+    all.retain(|one| !one.names_nodes());
+    assert_eq!(pins("", &[("web", unpinned, "n1")]), on("n1"));
+}

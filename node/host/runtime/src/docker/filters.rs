@@ -1,14 +1,14 @@
 //! Keeps the node's knowledge of the chain `DOCKER-USER` up to date.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dunlin_state::model::{Cidr, PacketFacts, PortFilter};
 use tokio::sync::{Mutex, watch};
 
 use super::{DockerRuntime, Inner};
-use crate::RuntimesHandle;
 use crate::network::docker_user::{self, Listing};
+use crate::{RuntimesHandle, Shared};
 
 /// How old the knowledge may be with which another node judges a deploy.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -64,11 +64,22 @@ impl DockerRuntime {
     }
 }
 
+/// For a holder that the runtimes hold in turn.
+#[derive(Debug)]
+pub struct WeakRuntimes(Weak<Shared>);
+
 impl RuntimesHandle {
+    pub fn downgrade(&self) -> WeakRuntimes {
+        WeakRuntimes(Arc::downgrade(&self.shared))
+    }
+}
+
+impl WeakRuntimes {
     /// The facts of the host's network, with the firewall as it is at this moment.
     pub async fn fresh_packet_facts(&self) -> Option<Arc<PacketFacts>> {
-        self.shared.docker.as_ref()?.inner.read_filters().await;
-        self.shared.refresh_offer();
-        self.offer().packets
+        let shared = self.0.upgrade()?;
+        shared.docker.as_ref()?.inner.read_filters().await;
+        shared.refresh_offer();
+        shared.offer.borrow().packets.clone()
     }
 }

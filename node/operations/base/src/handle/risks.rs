@@ -11,11 +11,32 @@ use super::{EngineHandle, Unanswered};
 use crate::Caller;
 
 impl EngineHandle {
+    /// Sets the source of this host's firewall rules, once, during startup.
+    pub fn read_filters_with(&self, runtimes: &dunlin_runtime::RuntimesHandle) {
+        self.runtimes.get_or_init(|| runtimes.downgrade());
+    }
+
+    /// A person may have written a rule a moment before the deploy.
+    async fn refresh_filters(&self, commands: &[Command]) -> Result<(), Unanswered> {
+        let may_open = |command: &Command| {
+            matches!(command, Command::Deploy { spec, .. }
+                if !spec.ports.is_empty() || !spec.traffic.http.is_empty())
+        };
+        if commands.iter().any(may_open)
+            && let Some(runtimes) = self.runtimes.get()
+            && let Some(facts) = Box::pin(runtimes.fresh_packet_facts()).await
+        {
+            self.send(super::Request::Packets(facts))?;
+        }
+        Ok(())
+    }
+
     pub async fn assess(
         &self,
         consent: &Consent,
         commands: Vec<Command>,
     ) -> Result<Assessment, Unanswered> {
+        self.refresh_filters(&commands).await?;
         let consent = consent.clone();
         Ok(self
             .ask(move |engine| risks::assess(engine, &commands, &consent))
@@ -36,6 +57,7 @@ impl EngineHandle {
         caller: &Caller,
         commands: Vec<Command>,
     ) -> Result<Checked, Unanswered> {
+        self.refresh_filters(&commands).await?;
         let consent = caller.consent.clone();
         let checked = self
             .ask(move |engine| risks::check(engine, commands, &consent))
