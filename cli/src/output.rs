@@ -71,6 +71,25 @@ impl Output {
         }
     }
 
+    /// For a command whose standard output belongs to a program: results go to standard error too.
+    #[must_use]
+    pub fn aside(&self) -> Self {
+        let look = Look {
+            terminal: self.look.live,
+            live: self.look.live,
+            ..Look::default()
+        };
+        let err = || Box::new(io::stderr());
+        Self::new(err(), err(), look, self.clock)
+    }
+
+    /// An output that prints nothing.
+    #[must_use]
+    pub fn silent(&self) -> Self {
+        let sink = || Box::new(io::sink());
+        Self::new(sink(), sink(), Look::default(), self.clock)
+    }
+
     pub fn look(&self) -> Look {
         self.look
     }

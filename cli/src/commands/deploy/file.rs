@@ -29,6 +29,12 @@ pub struct FileArgs {
     /// The selected services; `None` means all.
     #[arg(skip)]
     pub choice: Option<Choice>,
+    /// A last file, which overrides the others.
+    #[arg(skip)]
+    pub overlay: Option<PathBuf>,
+    /// Variables in addition to the shell's.
+    #[arg(skip)]
+    pub assumed: BTreeMap<String, String>,
 }
 
 /// The options of [`FileArgs`] without the positional file argument.
@@ -180,6 +186,7 @@ impl FileArgs {
     pub(super) fn variables(&self) -> BTreeMap<String, String> {
         let (mut variables, profiles) = (variables(), self.options.profile.join(","));
         variables.extend((!profiles.is_empty()).then(|| ("COMPOSE_PROFILES".to_owned(), profiles)));
+        variables.extend(self.assumed.clone());
         variables
     }
 }
@@ -204,6 +211,7 @@ fn find(args: &FileArgs, namespace: Option<&str>) -> Result<NamedFiles, Failure>
             hint: Some("name one with `-f FILE`; for a deployed project, `dunlin compose -p PROJECT` needs none".to_owned()),
         });
     }
+    paths.extend(args.overlay.clone());
     Ok(NamedFiles {
         paths,
         env_files,

@@ -62,6 +62,9 @@ pub struct Warning {
     pub path: String,
     pub text: String,
     pub excerpt: Option<String>,
+    /// The variable that has no value, if that is what the warning says.
+    #[serde(skip)]
+    pub unset: Option<String>,
 }
 
 impl fmt::Display for Warning {

@@ -101,6 +101,7 @@ pub use sources::Sources;
 pub use suggest::closest;
 pub use volumes::BoundVolume;
 pub use withheld::Withheld;
+pub use words::split_command;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -127,7 +127,10 @@ impl<'s> Report<'s> {
     pub(super) fn unset(&mut self, at: Position, path: &str, variable: &str, warning: String) {
         match self.withholds(variable) {
             true => self.error(at, path, format!("{variable} {}", withheld::ONLY)),
-            false => self.warn(at, path, warning),
+            false => self.push_warning(Warning {
+                unset: Some(variable.to_owned()).filter(|name| !name.is_empty()),
+                ..self.source(at.file).warning(at, path, warning)
+            }),
         }
     }
 

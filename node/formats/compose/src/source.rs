@@ -94,6 +94,7 @@ impl<'a> Source<'a> {
             path: path.to_owned(),
             text: text.into(),
             excerpt: self.excerpt(at),
+            unset: None,
         }
     }
 

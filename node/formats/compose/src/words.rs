@@ -13,6 +13,11 @@ pub(super) struct Words {
     pub(super) shell_syntax: Option<char>,
 }
 
+/// The words of a command line. `None` if it ends within quotes or after a backslash.
+pub fn split_command(line: &str) -> Option<Vec<String>> {
+    split(line).ok().map(|split| split.words)
+}
+
 /// Splits at unquoted blanks; `'…'` is literal, `"…"` and `\` as in the shell.
 pub(super) fn split(line: &str) -> Result<Words, Unsplittable> {
     let mut result = Words::default();

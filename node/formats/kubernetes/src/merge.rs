@@ -289,6 +289,7 @@ impl Given {
                 old.kind
             ),
             excerpt: None,
+            unset: None,
         })
     }
 

@@ -1,95 +1,122 @@
-//! Starts the job of a one-off run: like the deployed service if there is one, and otherwise as the file says.
+//! Creates the job of a one-off run: as the file says if there is one, and otherwise like the deployed service.
 
-use std::collections::BTreeSet;
+use std::hash::{BuildHasher as _, RandomState};
 
-use dunlin_api::client::ClientError;
-use dunlin_api::{ErrorCode, Exit, KnownService, OneOff};
+use dunlin_api::{Exit, KnownService, OneOff};
 use dunlin_compose::{Project, ProjectService};
 use dunlin_deploy::{Kind, Options};
-use dunlin_state::model::{ImageRef, ServiceKey};
+use dunlin_state::model::ServiceKey;
 
-use super::RunArgs;
+use super::unset::Unset;
+use super::{RunArgs, dependencies};
 use crate::commands::deploy::{self, Draft, FileArgs, FileOptions};
-use crate::commands::docker::compose::{of_file, project};
+use crate::commands::docker::compose::project;
+use crate::commands::docker::run_as;
 use crate::commands::docker::selection::{self, With, select};
-use crate::commands::docker::{Words, run_as, words};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::progress::WaitArgs;
 
-/// Returns the job, or the exit code with which a dependency has failed to start.
+/// The service in its file.
+pub(super) struct Written {
+    pub(super) file: FileArgs,
+    /// The service and, without `--no-deps`, those that it needs.
+    pub(super) project: Project,
+    pub(super) own: ProjectService,
+    pub(super) unset: Unset,
+}
+
+/// The job, or the exit code with which a dependency has failed to start.
+type Begun = Result<ServiceKey, Exit>;
+
 pub(super) async fn run(
     args: &RunArgs,
     once: OneOff,
     options: &FileOptions,
     context: &mut Context,
-) -> Result<Result<ServiceKey, Exit>, Failure> {
-    let (named, file) = (
-        std::slice::from_ref(&args.service),
-        FileArgs {
-            options: options.clone(),
-            ..FileArgs::default()
-        },
-    );
-    let written = file
-        .exist()
-        .then(|| deploy::look_at_names(options, context))
-        .transpose()?;
-    let (name, given) = (project(options, context)?, context.namespace.clone());
-    context.namespace = Some(
-        written
-            .as_ref()
-            .map(|read| read.namespace.clone())
-            .or(given.clone())
-            .unwrap_or_else(|| ServiceKey::namespace_of(&name)),
-    );
-    let mut all = selection::deployed(context).await?;
-    all.retain(|one| one.project() == Some(&name));
-    context.namespace = given;
-    let deployed = select(&all, named, With::Nothing)
-        .ok()
-        .and_then(|mut found| found.pop());
-    let own = written
-        .iter()
-        .flat_map(|read| &read.services)
-        .find(|one| deployed.is_some_and(|known| known.service == one.key));
-    let deployed = deployed
-        .filter(|known| !args.build && own.is_none_or(|own| !names_other_image(own, known)));
-    if deployed.is_none() && written.is_none() {
-        return Err(unknown(&args.service, &name));
-    }
-    let steps = match deployed {
-        _ if args.no_deps => Vec::new(),
-        Some(known) => {
-            let needed = select(&all, named, With::Dependencies)
-                .unwrap_or_default()
-                .into_iter();
-            start(needed.filter(|one| one.service != known.service))
-        }
-        None => dependencies(
-            &deploy::look(&file.only(named, true), context)?,
-            (&args.service, options),
-            &all,
-        ),
+) -> Result<Begun, Failure> {
+    let file = FileArgs {
+        options: options.clone(),
+        ..FileArgs::default()
     };
-    let exit = run_as(steps, context).await?;
-    if exit != Exit::Ok {
-        return Ok(Err(exit));
+    let names = file
+        .exist()
+        .then(|| deploy::look_at_names(options, context));
+    let names = names.transpose()?;
+    let name = match &names {
+        Some(read) => read.name.clone(),
+        None => project(options, context)?,
+    };
+    let all = deployed_services(&name, names.as_ref(), context).await?;
+    let named = std::slice::from_ref(&args.service);
+    let deployed = select(&all, named, With::Nothing).ok();
+    let deployed = deployed.and_then(|mut found| found.pop());
+    let needs_file = args.build || args.pull.pull.is_some() || args.changes_file();
+    // What the run is like if the file cannot say.
+    let substitute = deployed.filter(|_| !needs_file);
+    let Some(names) = names else {
+        return match (substitute, deployed) {
+            (Some(known), _) => like_deployed(args, &once, known, &all, context).await,
+            (None, Some(_)) => Err(Failure::usage(
+                "--build, --pull, --volume and --publish need the Compose file, and there is none here",
+            )),
+            (None, None) => Err(unknown(&args.service, &name)),
+        };
+    };
+    let is_written = names
+        .services
+        .iter()
+        .any(|one| is_named(one, &args.service));
+    if let Some(known) = substitute.filter(|_| !is_written) {
+        return like_deployed(args, &once, known, &all, context).await;
     }
-    if let Some(known) = deployed {
-        match context.client.run_one_off(&known.service, &once).await {
-            // A role that may not read the deployed variables can still bring its own file.
-            Err(ClientError::Answered(body))
-                if own.is_some() && body.code == ErrorCode::Forbidden => {}
-            job => {
-                own.map_or(Ok(()), |own| note_differences(own, known, context))?;
-                return Ok(Ok(job?.service));
-            }
+    let written = read(args, file, context).await;
+    let why = match &written {
+        Ok(written) if written.unset.affects_image_or_data(&written.own) => {
+            Some("its image or volumes depend on variables that are not set here")
         }
+        Ok(_) => None,
+        Err(_) => Some("the file cannot be read completely here"),
+    };
+    if let Some((known, why)) = substitute.zip(why) {
+        let text = format!(
+            "warning: the command runs like the deployed {}",
+            args.service
+        );
+        context.out.note(format!("{text}, since {why}"))?;
+        return like_deployed(args, &once, known, &all, context).await;
     }
-    of_file_alone(&file.only(named, false), once, context)
-        .await
-        .map(Ok)
+    let written = written?;
+    let once = keep_unset(once, &written, deployed, context)?;
+    as_written(args, once, &written, &all, context).await
+}
+
+/// Runs work whose notes and faults the user does not need to see.
+pub(super) async fn silently<T>(
+    context: &mut Context,
+    work: impl AsyncFnOnce(&mut Context) -> T,
+) -> T {
+    let silent = context.out.silent();
+    let own = std::mem::replace(&mut context.out, silent);
+    let result = work(context).await;
+    context.out = own;
+    result
+}
+
+async fn deployed_services(
+    project: &str,
+    written: Option<&Project>,
+    context: &mut Context,
+) -> Result<Vec<KnownService>, Failure> {
+    let namespace = written.map(|read| read.namespace.clone());
+    let namespace = namespace.or_else(|| context.namespace.clone());
+    let namespace = namespace.unwrap_or_else(|| ServiceKey::namespace_of(project));
+    let given = context.namespace.replace(namespace);
+    let all = selection::deployed(context).await;
+    context.namespace = given;
+    let mut all = all?;
+    all.retain(|one| one.project().is_some_and(|own| own == project));
+    Ok(all)
 }
 
 fn unknown(service: &str, project: &str) -> Failure {
@@ -101,96 +128,101 @@ fn unknown(service: &str, project: &str) -> Failure {
     }
 }
 
-/// A migration often runs before the deploy of its version, and must not get the earlier image then.
-fn names_other_image(own: &ProjectService, known: &KnownService) -> bool {
-    own.build.is_none()
-        && !ImageRef::is_same_tag(&own.spec.image, &known.spec.image)
-        && own.spec.image != known.spec.image
-}
-
-fn note_differences(
-    own: &ProjectService,
-    known: &KnownService,
-    context: &mut Context,
-) -> Result<(), Failure> {
-    let variables = own.spec.environment.iter();
-    let other = variables.filter(|(name, value)| known.spec.environment.get(*name) != Some(value));
-    let other = Vec::from_iter(other.map(|(name, _)| name.as_str())).join(", ");
-    if !other.is_empty() {
-        context.out.note(format!("warning: the command uses the deployed value of {other}, which differs from this file; pass --build to use the file"))?;
-    } else if own.build.is_some() {
-        context
-            .out
-            .note("the command runs in the deployed image; --build builds one from this folder")?;
-    }
-    Ok(())
-}
-
-/// Starts those that are stopped. The steps of `pre_start` do not run for a one-off command.
-fn start<'a>(needed: impl Iterator<Item = &'a KnownService>) -> Vec<Words> {
-    let stopped = needed.filter(|one| !one.running && one.service.served_by_job().is_none());
-    let names = Vec::from_iter(stopped.map(|one| one.service.to_string()));
-    Vec::from_iter((!names.is_empty()).then(|| words(["start"], &names)))
-}
-
-/// Deploys only the dependencies that the cluster lacks. `needed` has them all, and the service itself.
-fn dependencies(
-    needed: &Project,
-    (service, options): (&str, &FileOptions),
-    all: &[KnownService],
-) -> Vec<Words> {
-    let others = needed
-        .services
-        .iter()
-        .filter(|one| one.written.step_of.is_none() && !is_named(one, service));
-    let keys = BTreeSet::from_iter(others.clone().map(|one| &one.key));
-    let mut steps = start(all.iter().filter(|known| keys.contains(&known.service)));
-    let lacking = others.filter(|one| all.iter().all(|known| known.service != one.key));
-    let only = Vec::from_iter(lacking.map(|one| format!("--only={}", one.written.name)));
-    steps.extend(
-        (!only.is_empty())
-            .then(|| [words(["deploy", "--no-deps"], &of_file(options)), only].concat()),
-    );
-    steps
-}
-
 fn is_named(one: &ProjectService, name: &str) -> bool {
     one.written.name == name || dunlin_compose::label(name).as_deref() == Some(one.key.name())
 }
 
-async fn of_file_alone(
-    file: &FileArgs,
-    once: OneOff,
-    context: &mut Context,
-) -> Result<ServiceKey, Failure> {
-    let service = file
-        .choice
-        .iter()
-        .flat_map(|choice| choice.names.first())
-        .next()
-        .cloned()
-        .unwrap_or_default();
-    if !deploy::look(file, context)?
-        .services
-        .iter()
-        .any(|one| is_named(one, &service))
-    {
+async fn read(args: &RunArgs, file: FileArgs, context: &mut Context) -> Result<Written, Failure> {
+    let service = &args.service;
+    let chosen = file.only(std::slice::from_ref(service), !args.no_deps);
+    let project = deploy::look(&chosen, context)?;
+    let Some(own) = project.services.iter().find(|one| is_named(one, service)) else {
         return Err(Failure::usage(format!(
             "'{service}' is a sidecar; run the command in it with `dunlin exec -c {service}`"
         )));
+    };
+    Ok(Written {
+        own: own.clone(),
+        unset: Unset::of(&project, &chosen, context).await,
+        project,
+        file,
+    })
+}
+
+/// A variable that is not set here must not take the database's address or password from the command.
+fn keep_unset(
+    mut once: OneOff,
+    written: &Written,
+    deployed: Option<&KnownService>,
+    context: &mut Context,
+) -> Result<OneOff, Failure> {
+    let kept = deployed.map(|known| written.unset.kept(&written.own, &known.spec));
+    let mut kept = kept.unwrap_or_default();
+    kept.retain(|name, _| !once.environment.contains_key(name));
+    if !kept.is_empty() {
+        let names: Vec<&str> = kept.keys().map(String::as_str).collect();
+        context.out.note(format!(
+            "the command gets the deployed value of {}, since variables are not set here",
+            names.join(", ")
+        ))?;
     }
+    once.environment.append(&mut kept);
+    Ok(once)
+}
+
+async fn like_deployed(
+    args: &RunArgs,
+    once: &OneOff,
+    known: &KnownService,
+    all: &[KnownService],
+    context: &mut Context,
+) -> Result<Begun, Failure> {
+    if !args.no_deps {
+        let exit = run_as(dependencies::of_deployed(known, all), context).await?;
+        if exit != Exit::Ok {
+            return Ok(Err(exit));
+        }
+    }
+    let job = context.client.run_one_off(&known.service, once).await?;
+    Ok(Ok(job.service))
+}
+
+async fn as_written(
+    args: &RunArgs,
+    once: OneOff,
+    written: &Written,
+    all: &[KnownService],
+    context: &mut Context,
+) -> Result<Begun, Failure> {
+    let name = &written.own.written.name;
+    let overlay = args.changes_file().then(|| args.overlay(name));
+    let overlay = overlay.transpose().map_err(|source| Failure::System {
+        message: "cannot write the volumes and ports into a temporary file".to_owned(),
+        source,
+    })?;
+    let file = FileArgs {
+        overlay: overlay.as_ref().map(|file| file.path().to_owned()),
+        ..written.file.only(std::slice::from_ref(name), false)
+    };
     let options = Options {
         kind: Kind::Once(once),
-        number: context.out.now(),
+        // Scripts start several runs in one millisecond.
+        number: RandomState::new().hash_one(()),
+        pull: args.pull.when(),
         ..Options::default()
     };
-    let mut draft = Draft::of_file(file.clone(), options, context)?;
+    // Faults of the file are found before a dependency starts.
+    let mut draft = Draft::of_file(file, options, context)?;
+    let steps = dependencies::of_written(args, written, all, context).await?;
+    let exit = run_as(steps, context).await?;
+    if exit != Exit::Ok {
+        return Ok(Err(exit));
+    }
     let decision = draft.decide(context).await?;
-    let job = draft
+    let mut project = draft
         .finish(&decision, &WaitArgs::default(), context)
-        .await?
-        .services
-        .pop();
-    job.map(|job| job.service)
-        .ok_or_else(|| Failure::usage("the cluster did not accept the job"))
+        .await?;
+    let job = project.services.pop();
+    let job = job.ok_or_else(|| Failure::usage("the cluster did not accept the job"))?;
+    Ok(Ok(job.service))
 }

@@ -191,6 +191,7 @@ pub(super) fn mount_files(project: &mut Project, kept: &Kept, files: &PackedFile
                         mount.target
                     ),
                     excerpt: None,
+                    unset: None,
                 });
             }
             // The service may write further files into a folder.

@@ -1,0 +1,130 @@
+//! Brings up what a one-off run needs. A run never updates a service that keeps running.
+
+use std::collections::BTreeSet;
+
+use dunlin_api::KnownService;
+use dunlin_compose::ProjectService;
+use dunlin_deploy::Options;
+use dunlin_state::model::ServiceKey;
+
+use super::RunArgs;
+use super::begin::{Written, silently};
+use crate::commands::deploy::{Draft, FileArgs};
+use crate::commands::docker::compose::of_file;
+use crate::commands::docker::selection::{With, select};
+use crate::commands::docker::{Words, words};
+use crate::context::Context;
+use crate::failure::Failure;
+
+/// The commands for a run like a deployed service.
+pub(super) fn of_deployed(known: &KnownService, all: &[KnownService]) -> Vec<Words> {
+    let named = [known.service.name().to_owned()];
+    let needed = select(all, &named, With::Dependencies).unwrap_or_default();
+    let others = needed
+        .into_iter()
+        .filter(|one| one.service != known.service);
+    start(others).into_iter().collect()
+}
+
+/// The commands for a run as the file says: they deploy what the cluster lacks, and the jobs that the service waits for.
+pub(super) async fn of_written(
+    args: &RunArgs,
+    written: &Written,
+    all: &[KnownService],
+    context: &mut Context,
+) -> Result<Vec<Words>, Failure> {
+    let needed = written.project.services.iter();
+    let needed = needed.filter(|one| one.written.step_of.is_none() && one.key != written.own.key);
+    let mut deployed = Vec::new();
+    let mut compared = Vec::new();
+    for one in needed.clone() {
+        if all.iter().all(|known| known.service != one.key) {
+            deployed.push(one);
+        } else if args.no_recreate || written.unset.affects(one) {
+            continue;
+        } else if one.written.is_awaited {
+            deployed.push(one);
+        } else {
+            compared.push(one);
+        }
+    }
+    check_unchanged(&compared, &written.file, all, context).await?;
+
+    let keys: BTreeSet<&ServiceKey> = needed.map(|one| &one.key).collect();
+    let is_deployed = |key: &ServiceKey| deployed.iter().any(|one| one.key == *key);
+    let stay = all
+        .iter()
+        .filter(|known| keys.contains(&known.service) && !is_deployed(&known.service));
+    let mut steps: Vec<Words> = start(stay).into_iter().collect();
+    if !deployed.is_empty() {
+        let mut line = words(["deploy", "--no-deps"], &of_file(&written.file.options));
+        line.extend(
+            deployed
+                .iter()
+                .map(|one| format!("--only={}", one.written.name)),
+        );
+        steps.push(line);
+    }
+    Ok(steps)
+}
+
+/// Starts those that are stopped. The steps of `pre_start` do not run for a one-off command.
+fn start<'a>(needed: impl Iterator<Item = &'a KnownService>) -> Option<Words> {
+    let stopped = needed.filter(|one| !one.running && one.service.served_by_job().is_none());
+    let names: Vec<String> = stopped.map(|one| one.service.to_string()).collect();
+    (!names.is_empty()).then(|| words(["start"], &names))
+}
+
+/// Compose would replace a dependency that the file has changed. In a cluster that is a deploy, which the user must ask for.
+async fn check_unchanged(
+    services: &[&ProjectService],
+    file: &FileArgs,
+    all: &[KnownService],
+    context: &mut Context,
+) -> Result<(), Failure> {
+    if services.is_empty() {
+        return Ok(());
+    }
+    let names: Vec<String> = services
+        .iter()
+        .map(|one| one.written.name.clone())
+        .collect();
+    let options = Options {
+        is_look: true,
+        ..Options::default()
+    };
+    let planning = async |context: &mut Context| {
+        let mut draft = Draft::of_file(file.only(&names, false), options, context)?;
+        draft.decide(context).await
+    };
+    let plan = match silently(context, planning).await {
+        Ok(decision) => decision.project.plan.map(|plan| plan.services),
+        Err(failure) => {
+            let text =
+                "the dependencies stay as they are, since the file could not deploy them from here";
+            return Ok(context.out.note(format!("warning: {text}: {failure}"))?);
+        }
+    };
+    let is_changed = |key: &ServiceKey| {
+        let planned = plan.iter().flatten().find(|one| one.service == *key);
+        let known = all.iter().find(|one| one.service == *key);
+        planned
+            .zip(known)
+            .is_some_and(|(planned, known)| planned.revision != known.revision)
+    };
+    let changed = services.iter().filter(|one| is_changed(&one.key));
+    let changed: Vec<&str> = changed.map(|one| one.written.name.as_str()).collect();
+    if changed.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::Refused {
+        message: format!(
+            "the command needs {}, which the file has changed since its deploy; nothing was run",
+            changed.join(" and ")
+        ),
+        hint: Some(format!(
+            "`dunlin compose up -d {}` deploys the change; with --no-recreate the command uses what is deployed",
+            changed.join(" ")
+        )),
+    })
+}
