@@ -1,12 +1,12 @@
 //! `dunlin deploy`
 
-mod build;
+pub(super) mod build;
 mod checkout;
 mod draft;
 mod file;
 mod files;
 pub(super) mod images;
-mod logins;
+pub(super) mod logins;
 pub(super) mod objects;
 mod report;
 mod seeds;
@@ -32,7 +32,9 @@ use crate::progress::{self, Target, WaitArgs};
 
 pub(super) use build::LocalImage;
 pub(super) use draft::Draft;
-pub(super) use file::{FileArgs, FileOptions, look, look_at_names, project_variables};
+pub(super) use file::{
+    FileArgs, FileOptions, look, look_as_written, look_at_names, project_variables,
+};
 pub(crate) use file::{namespace_here, project_here};
 pub(super) use report::wait;
 
@@ -64,6 +66,9 @@ pub struct ScopeArgs {
     /// The pull policy.
     #[command(flatten)]
     pub pull: images::PullArgs,
+    /// When images are built.
+    #[command(flatten)]
+    pub build: build::BuildFlags,
 }
 
 impl ScopeArgs {
@@ -76,6 +81,7 @@ impl ScopeArgs {
             remove_orphans: self.remove_orphans,
             canary: self.canary.clone(),
             pull: self.pull.when(),
+            build: self.build.when(),
             secrets: self
                 .keep_secrets
                 .then_some(ChangedSecrets::Keep)
@@ -212,7 +218,7 @@ async fn write(
 }
 
 fn dry_run(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let project = file::look_as_written(&args.scope.chosen(), context)?;
+    let project = look_as_written(&args.scope.chosen(), context)?;
     if project.origin.is_manifests && matches!(args.format, Format::Compose) {
         return Err(Failure::usage(
             "a Compose file cannot say all that manifests do; leave --format out",

@@ -3,11 +3,13 @@
 //! For Docker commands that are not offered, [`answers`] suggests the Dunlin command to use instead.
 
 pub(crate) mod answers;
+pub mod build;
 mod check;
 pub mod compose;
 pub mod images;
 pub mod once;
 pub mod port;
+pub mod pull;
 mod selection;
 pub mod serve;
 pub mod service;

@@ -12,6 +12,9 @@ use super::item::{BadItemName, ItemKey};
 use super::spec::ServiceSpec;
 
 mod content;
+mod times;
+
+pub use times::ImageTimes;
 mod policy;
 mod range;
 mod unchecked;

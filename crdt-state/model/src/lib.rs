@@ -108,13 +108,14 @@ pub use git::{
     Previews, is_branch_among,
 };
 pub use http::{
-    BadHttpRoute, HttpAddress, HttpCertificate, HttpCondition, HttpPatterns, HttpRoute, HttpStep,
-    MAX_HTTP_ROUTES, http_regex, http_statuses, is_costly_password, is_host,
+    BadHttpRoute, HttpAddress, HttpCertificate, HttpCondition, HttpPatterns, HttpProtocol,
+    HttpRoute, HttpStep, MAX_HTTP_ROUTES, http_regex, http_statuses, is_costly_password, is_host,
 };
 pub use identity::ServiceIdentity;
 pub use ids::{BadName, BadNodeId, NodeId, ServiceKey, Slot, SlotId, check_label};
 pub use image::{
-    DEFAULT_REGISTRY, ImagePolicy, ImageRef, RegistryLogin, TagRange, UncheckedTag, pin, registry,
+    DEFAULT_REGISTRY, ImagePolicy, ImageRef, ImageTimes, RegistryLogin, TagRange, UncheckedTag,
+    pin, registry,
 };
 pub use impediment::{HostFault, Impediment, YieldStage};
 pub use item::{

@@ -4,32 +4,190 @@
 //! receives the image unless it uses the same engine, and passes it on to the nodes that need it. The tag identifies
 //! the image's content: a deploy replaces the replicas only if a file has changed.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::process::Stdio;
+mod local;
+mod origin;
+mod survey;
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use clap::Args;
 use dunlin_api::{ImageLook, ImageQuestion};
 use dunlin_compose::{Build, CONTEXT_OF_SERVICE, Project, ProjectService};
-use dunlin_deploy::Built;
-use dunlin_deploy::builds::{name_contexts, name_of, order, tagged, words};
+use dunlin_deploy::builds::{BuildWhen, name_contexts, name_of, order, tagged};
+use dunlin_deploy::{Built, Options};
 use dunlin_state::model::{ImageRef, ServiceKey};
-use serde_json::Value;
-use tokio::io::AsyncWriteExt as _;
-use tokio::process::Command;
 
-use super::{images, send};
+pub(in crate::commands) use self::local::LocalImage;
+use self::origin::{Origin, Running};
+use self::survey::{Survey, ask, question};
+use super::file::{self, FileArgs};
 use crate::context::Context;
 use crate::failure::Failure;
 
-/// Builds the images that no registry has, and sends them to the cluster.
+/// Arguments that say when images are built.
+#[derive(Debug, Clone, Copy, Default, Args)]
+pub struct BuildFlags {
+    /// Build each image that has `build:`, even if a registry has it
+    #[arg(long)]
+    pub build: bool,
+    /// Build no image; if one is missing, change nothing
+    #[arg(long, conflicts_with = "build")]
+    pub no_build: bool,
+    /// Build only the images that are missing, as before a one-off run
+    #[arg(long, hide = true, conflicts_with_all = ["build", "no_build"])]
+    pub build_missing: bool,
+}
+
+impl BuildFlags {
+    pub(super) fn when(self) -> Option<BuildWhen> {
+        let always = self.build.then_some(BuildWhen::Always);
+        let never = self.no_build.then_some(BuildWhen::Never);
+        let missing = self.build_missing.then_some(BuildWhen::Missing);
+        always.or(never).or(missing)
+    }
+
+    pub(in crate::commands) fn words(self) -> Option<String> {
+        self.when().map(|when| match when {
+            BuildWhen::Always => "--build".to_owned(),
+            BuildWhen::Missing => "--build-missing".to_owned(),
+            BuildWhen::Never => "--no-build".to_owned(),
+        })
+    }
+}
+
+/// What the command line adds to the builds of the file.
+#[derive(Debug, Default)]
+pub(in crate::commands) struct Overrides {
+    pub(in crate::commands) arguments: BTreeMap<String, String>,
+    pub(in crate::commands) no_cache: bool,
+    pub(in crate::commands) pull: bool,
+    pub(in crate::commands) is_quiet: bool,
+}
+
+/// One image of this machine, for all services that share it.
+struct SharedImage<'p> {
+    /// `None` if the image is there already.
+    build: Option<Build>,
+    names: Vec<String>,
+    services: Vec<&'p ProjectService>,
+}
+
+impl<'p> SharedImage<'p> {
+    /// Adds a service to the image that has its build, or to a new one.
+    fn add(all: &mut Vec<Self>, service: &'p ProjectService, project: &Project, is_built: bool) {
+        let name = name_of(project, service);
+        let mut build = service.build.clone().filter(|_| is_built);
+        if let Some(build) = &mut build {
+            name_contexts(build, project);
+        }
+        let is_it = |one: &&mut Self| one.build == build && (is_built || one.names[0] == name);
+        let Some(shared) = all.iter_mut().find(is_it) else {
+            return all.push(Self {
+                build,
+                names: vec![name],
+                services: vec![service],
+            });
+        };
+        shared.services.push(service);
+        if !shared.names.contains(&name) {
+            shared.names.push(name);
+        }
+    }
+
+    async fn make(&self, overrides: &Overrides, context: &mut Context) -> Result<(), Failure> {
+        let names = self.names.join(", ");
+        let Some(mut build) = self.build.clone() else {
+            let text = format!("using {names} as this machine has it; --build builds it again");
+            return Ok(context.out.note(text)?);
+        };
+        let tags = build.lists.entry("tags").or_default();
+        tags.extend_from_slice(&self.names[1..]);
+        build.no_cache |= overrides.no_cache;
+        build.pull |= overrides.pull;
+        for (name, value) in &overrides.arguments {
+            build.args.insert(name.clone(), Some(value.clone()));
+            let label = local::OWN_ARGUMENTS.to_owned();
+            build.labels.insert(label, self.names.join(","));
+        }
+        if !overrides.is_quiet {
+            context.out.note(format!("building {names}"))?;
+        }
+        local::build(&build, &self.names[0], overrides.is_quiet).await
+    }
+}
+
+/// Finds or builds the images of the `wanted` services, and sends the cluster those that it lacks.
 pub(super) async fn images(
     project: &Project,
-    wanted: BTreeMap<String, ServiceKey>,
+    wanted: &BTreeMap<String, ServiceKey>,
+    options: &Options,
     context: &mut Context,
 ) -> Result<BTreeMap<ServiceKey, Built>, Failure> {
-    let (mut images, order) = (BTreeMap::new(), order(project));
-    // An image may be built on that of a service which is not deployed.
-    let mut needed = BTreeSet::from_iter(wanted.keys().map(String::as_str));
-    for service in order.iter().rev().map(|index| &project.services[*index]) {
+    let mut survey = Survey::new(project, options, context).await?;
+    let mut images = BTreeMap::new();
+    let mut shared = Vec::new();
+    for service in with_bases(project, wanted.keys()) {
+        let origin = survey.origin(service, context).await?;
+        let key = wanted.get(&service.written.name);
+        if origin == Origin::Build || (origin == Origin::Local && key.is_some()) {
+            SharedImage::add(&mut shared, service, project, origin == Origin::Build);
+        } else if let Some(key) = key {
+            let name = name_of(project, service);
+            images.insert(
+                key.clone(),
+                unbuilt(service, name, origin, &survey, context)?,
+            );
+        }
+    }
+    // One after the other, because a Dockerfile may name the image of an earlier service.
+    for one in shared {
+        one.make(&Overrides::default(), context).await?;
+        let mut users = one.services;
+        users.retain(|service| wanted.contains_key(&service.written.name));
+        if users.is_empty() {
+            continue;
+        }
+        let local = LocalImage::inspect(&one.names[0]).await?;
+        let given = give(&local, &users, project, &survey, context).await?;
+        let keys = users.iter().map(|user| wanted[&user.written.name].clone());
+        images.extend(keys.zip(given));
+    }
+    Ok(images)
+}
+
+/// Builds the images of the selected services, and leaves them on this machine.
+pub(in crate::commands) async fn only(
+    file: &FileArgs,
+    overrides: &Overrides,
+    context: &mut Context,
+) -> Result<(), Failure> {
+    let project = file::look_at_all(file, context)?;
+    let mut chosen = project.clone();
+    if let Some(choice) = &file.choice {
+        dunlin_deploy::choose(&mut chosen, choice)?;
+    }
+    let mut shared = Vec::new();
+    for service in with_bases(&project, chosen.services.iter().map(|s| &s.written.name)) {
+        SharedImage::add(&mut shared, service, &project, true);
+    }
+    if shared.is_empty() {
+        context.out.note("no service has `build:`")?;
+    }
+    for one in shared {
+        one.make(overrides, context).await?;
+    }
+    Ok(())
+}
+
+/// The services of these names that have a build, each after those whose images it is built on.
+fn with_bases<'p, 'n>(
+    project: &'p Project,
+    names: impl Iterator<Item = &'n String>,
+) -> Vec<&'p ProjectService> {
+    let mut needed: BTreeSet<&str> = names.map(String::as_str).collect();
+    let ordered = order(project).into_iter().map(|at| &project.services[at]);
+    let mut services: Vec<&ProjectService> = ordered.filter(|one| one.build.is_some()).collect();
+    for service in services.iter().rev() {
         let contexts = service
             .build
             .iter()
@@ -38,171 +196,110 @@ pub(super) async fn images(
             needed.extend(contexts.filter_map(|text| text.strip_prefix(CONTEXT_OF_SERVICE)));
         }
     }
-    for service in order.iter().map(|index| &project.services[*index]) {
-        let Some(mut build) = service
-            .build
-            .clone()
-            .filter(|_| needed.contains(&*service.written.name))
-        else {
-            continue;
-        };
-        let key = wanted.get(&service.written.name).cloned();
-        name_contexts(&mut build, project);
-        let name = name_of(project, service);
-        if service.written.has_image && !builds_always(service) && is_fetched(&name).await? {
-            images.extend(key.map(|key| (key, Built::Fetched)));
-            continue;
-        }
-        context.out.note(format!("building {name}"))?;
-        run(&build, &name).await?;
-        let Some(key) = key else {
-            continue;
-        };
-        let local = LocalImage::inspect(&name).await?;
-        let image = tagged(&name, &local.content);
-        ask(&["tag", &name, &image]).await?;
-        let digest = give(&image, &local, &project.namespace, context).await?;
-        images.insert(
-            key,
-            Built::Image {
-                image,
-                digest: Some(digest),
-                node: None,
-                arch: local.arch,
-            },
-        );
-    }
-    Ok(images)
+    services.retain(|service| needed.contains(&*service.written.name));
+    services
 }
 
-/// An image in the engine of the local `docker` command.
-pub(in crate::commands) struct LocalImage {
-    /// The image id in the local engine.
-    id: String,
-    /// The image's [content id](ImageRef::content).
-    pub(in crate::commands) content: String,
-    layers: Vec<String>,
-    arch: Option<String>,
-}
-
-impl LocalImage {
-    pub(in crate::commands) async fn inspect(name: &str) -> Result<Self, Failure> {
-        let shown = ask(&["image", "inspect", name]).await?;
-        let shown: Option<Value> = serde_json::from_str(&shown).ok();
-        let image = shown.as_ref().and_then(|images| images.get(0));
-        let built = image.and_then(|image| {
-            Some(Self {
-                id: image.get("Id")?.as_str()?.to_owned(),
-                content: ImageRef::content(image)?,
-                arch: image["Architecture"].as_str().map(str::to_owned),
-                layers: serde_json::from_value(image.pointer("/RootFS/Layers")?.clone()).ok()?,
-            })
-        });
-        let text = "`docker image inspect` does not say what the image holds";
-        built.ok_or_else(|| failed(std::io::Error::other(text)))
-    }
-
-    /// Sends the image to the node's engine, unless that engine already has it.
-    pub(in crate::commands) async fn send(
-        &self,
-        namespace: &str,
-        context: &Context,
-    ) -> Result<(), Failure> {
-        let sent = send::Sent {
-            id: &self.id,
-            layers: &self.layers,
-        };
-        send::image(&sent, namespace, context).await
-    }
-
-    /// Whether a reference's digest names this image.
-    fn is(&self, digest: &str) -> bool {
-        let name = digest.strip_prefix(ImageRef::LOCAL);
-        name.is_some_and(|name| name == self.id || name == self.content)
-    }
-}
-
-/// Makes sure that the node has an image, and returns the node's digest for it.
-async fn give(
-    image: &str,
-    built: &LocalImage,
-    namespace: &str,
+/// The image of a service that gets none from this machine's engine.
+fn unbuilt(
+    service: &ProjectService,
+    name: String,
+    origin: Origin,
+    survey: &Survey<'_>,
     context: &mut Context,
-) -> Result<String, Failure> {
-    let look_up = async |context: &Context, image: String| {
-        let question = ImageQuestion {
-            image,
-            look: ImageLook::Node,
-            known: None,
-            updates_of: None,
-        };
-        let answers = images::ask(namespace, vec![question], context).await?;
-        Ok::<_, Failure>(answers.into_iter().find_map(|answer| answer.digest))
+) -> Result<Built, Failure> {
+    let pinned = |image, digest| Built::Image {
+        image,
+        digest,
+        node: None,
+        arch: None,
     };
-    let present = look_up(context, image.to_owned()).await?;
-    if let Some(digest) = present.filter(|digest| built.is(digest)) {
-        return Ok(digest);
-    }
-    context.out.note(format!("sending {image} to the node"))?;
-    built.send(namespace, context).await?;
-    let sent = ImageRef::pinned(image, &format!("{}{}", ImageRef::LOCAL, built.content));
-    // If the node does not confirm the content, the engine's id still names the image.
-    let by_id = || format!("{}{}", ImageRef::LOCAL, built.id);
-    Ok(look_up(context, sent).await?.unwrap_or_else(by_id))
-}
-
-/// Whether the file asks to build the image even if a registry has it.
-fn builds_always(service: &ProjectService) -> bool {
-    service.written.pull.as_deref() == Some("build")
-}
-
-/// Tries to pull the image. Like Docker Compose, a deploy prefers a registry's image to a build.
-async fn is_fetched(image: &str) -> Result<bool, Failure> {
-    let pull = command(&["pull", "--quiet", image]).output().await;
-    Ok(pull.map_err(failed)?.status.success())
-}
-
-/// Runs the build. Its output goes to standard error, so that it does not mix with this program's output.
-async fn run(build: &Build, name: &str) -> Result<(), Failure> {
-    let words = words(build, name);
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let mut command = command(&words);
-    command.stdout(std::io::stderr());
-    if build.dockerfile_inline.is_some() {
-        command.stdin(Stdio::piped());
-    }
-    let mut child = command.spawn().map_err(failed)?;
-    if let (Some(text), Some(mut input)) = (&build.dockerfile_inline, child.stdin.take()) {
-        input.write_all(text.as_bytes()).await.map_err(failed)?;
-    }
-    match child.wait().await.map_err(failed)?.success() {
-        true => Ok(()),
-        false => Err(Failure::Refused {
-            message: format!("the image {name} cannot be built; nothing was changed"),
-            hint: Some("`docker` says above what is wrong".to_owned()),
+    let written = &service.written.name;
+    match (origin, survey.deployed(service)) {
+        (Origin::Tag, _) => Ok(Built::Fetched),
+        (Origin::Pushed, _) => {
+            let digest = survey.pushed(&name);
+            Ok(pinned(name, digest))
+        }
+        (Origin::Deployed, Some(deployed)) => {
+            let other = if service.written.has_image {
+                ", and --pull always takes the registry's"
+            } else {
+                ""
+            };
+            context.out.note(format!(
+                "{written} keeps the image of its last build; --build builds it again{other}"
+            ))?;
+            Ok(pinned(deployed.image, deployed.digest))
+        }
+        _ => Err(Failure::Refused {
+            message: format!("there is no image {name} for {written}; nothing was changed"),
+            hint: Some("`dunlin compose build` builds it; or leave --no-build out".to_owned()),
         }),
     }
 }
 
-async fn ask(words: &[&str]) -> Result<String, Failure> {
-    let output = command(words).output().await.map_err(failed)?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(failed(std::io::Error::other(
-            String::from_utf8_lossy(&output.stderr).trim().to_owned(),
-        ))),
+/// Makes sure that the cluster has an image, and returns how each of its `users` names it.
+async fn give(
+    local: &LocalImage,
+    users: &[&ProjectService],
+    project: &Project,
+    survey: &Survey<'_>,
+    context: &mut Context,
+) -> Result<Vec<Built>, Failure> {
+    let namespace = &project.namespace;
+    let tag_of = |user: &ProjectService| tagged(&name_of(project, user), &local.content);
+    let tags: BTreeSet<String> = users.iter().map(|user| tag_of(user)).collect();
+    local.tag(tags.iter()).await?;
+    let running = |user: &ProjectService| {
+        let deployed = survey.deployed(user);
+        deployed.filter(|one| one.digest.as_ref().is_some_and(|digest| local.is(digest)))
+    };
+    let first = tag_of(users[0]);
+    let question = ImageQuestion {
+        known: users.iter().find_map(|user| running(user)?.digest),
+        ..by_content(&first, local)
+    };
+    if ask(question, namespace, context).await?.digest.is_none() {
+        context.out.note(format!("sending {first} to the node"))?;
+        local.send(namespace, context).await?;
     }
+    let mut given = Vec::new();
+    for user in users {
+        let mut image = tag_of(user);
+        // A service that runs this very image keeps its name for it, and so its replicas.
+        let digest = match running(user) {
+            Some(deployed) => {
+                if deployed.running != Running::Built {
+                    image = deployed.image;
+                }
+                deployed.digest
+            }
+            None => Some(digest_on_node(&image, local, namespace, context).await?),
+        };
+        given.push(Built::Image {
+            image,
+            digest,
+            node: None,
+            arch: local.arch.clone(),
+        });
+    }
+    Ok(given)
 }
 
-fn command(words: &[&str]) -> Command {
-    let mut command = Command::new("docker");
-    command.args(words).stdin(Stdio::null()).kill_on_drop(true);
-    command
+async fn digest_on_node(
+    image: &str,
+    local: &LocalImage,
+    namespace: &str,
+    context: &Context,
+) -> Result<String, Failure> {
+    let found = ask(by_content(image, local), namespace, context).await?;
+    // If the node does not confirm the content, the engine's id still names the image.
+    Ok(found.digest.unwrap_or_else(|| local.by_id()))
 }
 
-fn failed(source: std::io::Error) -> Failure {
-    Failure::System {
-        message: "the `docker` command, which builds images, failed".to_owned(),
-        source,
-    }
+/// An image arrives on a node without its tags.
+fn by_content(image: &str, local: &LocalImage) -> ImageQuestion {
+    let pinned = ImageRef::pinned(image, &local.by_content());
+    question(&pinned, ImageLook::Node)
 }

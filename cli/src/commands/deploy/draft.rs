@@ -333,9 +333,10 @@ impl Draft {
                     services,
                 } => {
                     let project = file::read_all(&self.file, &namespace, context)?;
-                    self.submission
-                        .built
-                        .extend(build::images(&project, services, context).await?);
+                    let options = &self.submission.options;
+                    let built = build::images(&project, &services, options, context);
+                    let built = Box::pin(built).await?;
+                    self.submission.built.extend(built);
                 }
                 SubmissionAnswer::Logins {
                     namespace,

@@ -85,9 +85,11 @@ pub(in crate::commands) fn look(
 }
 
 /// Like [`look`], with sidecars as entries of their own.
-pub(super) fn look_as_written(args: &FileArgs, context: &mut Context) -> Result<Project, Failure> {
-    let namespace = context.namespace.clone();
-    let mut project = load(args, (namespace.as_deref(), Purpose::Look), context)?;
+pub(in crate::commands) fn look_as_written(
+    args: &FileArgs,
+    context: &mut Context,
+) -> Result<Project, Failure> {
+    let mut project = look_at_all(args, context)?;
     if let Some(choice) = &args.choice {
         dunlin_deploy::choose(&mut project, choice)?;
     }
@@ -107,6 +109,12 @@ pub(in crate::commands) fn look_at_names(
         context.namespace.clone(),
     );
     load(&args, (namespace.as_deref(), Purpose::Names), context)
+}
+
+/// Like [`look_as_written`], also with the services that are not selected.
+pub(super) fn look_at_all(args: &FileArgs, context: &mut Context) -> Result<Project, Failure> {
+    let namespace = context.namespace.clone();
+    load(args, (namespace.as_deref(), Purpose::Look), context)
 }
 
 /// Reads all services of the files, also those that are not selected, into this namespace.

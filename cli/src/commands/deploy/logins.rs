@@ -22,7 +22,7 @@ pub(super) fn are_any() -> bool {
 
 /// Stores the logins for registries in the project's namespace, labelled with `owner`. A login that cannot be read or
 /// stored does not stop the deploy.
-pub(super) async fn bring(
+pub(in crate::commands) async fn bring(
     registries: &BTreeSet<String>,
     (namespace, owner): (&str, &str),
     context: &mut Context,

@@ -2,18 +2,25 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
 use dunlin_api::client::{ClientError, ExecInput};
 use dunlin_api::{ErrorCode, ExecFrame, PING_EVERY};
 use dunlin_files::image::{SentImage, spared_files};
-use tokio::process::{Child, ChildStdout, Command};
+use tokio::fs::File;
+use tokio::io::AsyncSeekExt as _;
+use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use super::transfer::end;
 use crate::context::Context;
+use crate::environment::variables;
 use crate::failure::Failure;
+
+/// The folder for large temporary files. `/tmp` is often in memory.
+const ON_DISK: &str = "/var/tmp";
 
 /// Timeout for `docker save` to exit after its last byte.
 const ENDING: Duration = Duration::from_secs(10);
@@ -36,32 +43,59 @@ pub(super) async fn image(
         .image_layers(namespace, image.layers.to_vec());
     // Without an answer, all layers are sent.
     let there = there.await.unwrap_or_default();
-    if there > 0 {
-        let (mut child, archive) = save(image.id)?;
-        let spared = spared_files(archive, image.layers, there).await;
-        ended(&mut child).await?;
-        let sent = send(image.id, spared.map_err(failed)?, namespace, context).await;
+    // Without room for the archive, all layers are sent too.
+    if there > 0
+        && let Ok(saved) = save_to_file(image.id).await
+    {
+        let spared = spared_files(from_start(&saved).await?, image.layers, there).await;
+        let lean = SentImage::new(from_start(&saved).await?, spared.map_err(failed)?);
         // Some engines refuse an archive that omits layers, even layers that they have.
-        match sent {
+        return match send(lean, None, namespace, context).await {
             Err(Failure::Client(ClientError::Answered(body)))
-                if body.code == ErrorCode::Refused => {}
-            sent => return sent,
-        }
+                if body.code == ErrorCode::Refused =>
+            {
+                let whole = SentImage::new(from_start(&saved).await?, BTreeSet::new());
+                send(whole, None, namespace, context).await
+            }
+            sent => sent,
+        };
     }
-    send(image.id, BTreeSet::new(), namespace, context).await
-}
-
-fn save(id: &str) -> Result<(Child, ChildStdout), Failure> {
-    let mut child = Command::new("docker")
-        .args(["save", id])
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()
-        .map_err(failed)?;
+    let mut child = save(image.id, Stdio::piped()).map_err(failed)?;
     let archive = child.stdout.take();
     let archive = archive.ok_or_else(|| failed(io::ErrorKind::BrokenPipe.into()))?;
-    Ok((child, archive))
+    let whole = SentImage::new(archive, BTreeSet::new());
+    send(whole, Some(child), namespace, context).await
+}
+
+fn save(id: &str, to: Stdio) -> io::Result<Child> {
+    Command::new("docker")
+        .args(["save", id])
+        .stdin(Stdio::null())
+        .stdout(to)
+        .kill_on_drop(true)
+        .spawn()
+}
+
+/// An archive says only at its end which files are which layers, so it is read twice. The file has no name, and goes
+/// with this process.
+async fn save_to_file(id: &str) -> io::Result<File> {
+    let folder = if variables().contains_key("TMPDIR") || !Path::new(ON_DISK).is_dir() {
+        std::env::temp_dir()
+    } else {
+        PathBuf::from(ON_DISK)
+    };
+    let file = tempfile::tempfile_in(folder).or_else(|_read_only| tempfile::tempfile())?;
+    let status = save(id, file.try_clone()?.into())?.wait().await?;
+    if !status.success() {
+        return Err(io::Error::other("`docker save` has failed"));
+    }
+    Ok(File::from_std(file))
+}
+
+async fn from_start(saved: &File) -> Result<File, Failure> {
+    let mut file = saved.try_clone().await.map_err(failed)?;
+    file.rewind().await.map_err(failed)?;
+    Ok(file)
 }
 
 /// Checks that `docker` succeeded; otherwise a truncated archive could be taken as complete.
@@ -73,14 +107,13 @@ async fn ended(child: &mut Child) -> Result<(), Failure> {
     }
 }
 
+/// `writer` is the process that writes the archive meanwhile.
 async fn send(
-    id: &str,
-    spared: BTreeSet<String>,
+    mut archive: SentImage,
+    writer: Option<Child>,
     namespace: &str,
     context: &Context,
 ) -> Result<(), Failure> {
-    let (mut child, archive) = save(id)?;
-    let mut archive = SentImage::new(archive, spared);
     let (mut input, mut output) = context.client.load_image(namespace).await?;
     let mut ending = std::pin::pin!(end(&mut output));
     tokio::select! {
@@ -88,7 +121,9 @@ async fn send(
         ended = &mut ending => return Ok(ended?),
         sent = pass(&mut archive, &mut input) => sent.map_err(failed)?,
     }
-    ended(&mut child).await?;
+    if let Some(mut writer) = writer {
+        ended(&mut writer).await?;
+    }
     input.send(&ExecFrame::InputEnd).await;
     Ok(ending.await?)
 }

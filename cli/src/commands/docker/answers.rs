@@ -7,11 +7,11 @@ const ANSWERS: &[(&[&str], &str)] = &[
         "`dunlin up` starts a daemon, which founds a cluster; `dunlin install --start` does that with systemd",
     ),
     (
-        &["pull", "compose pull"],
+        &["pull"],
         "nodes fetch images when they start replicas; `dunlin deploy --pull always` or `dunlin restart SERVICE` brings in what was pushed since",
     ),
     (
-        &["build", "compose build", "buildx", "builder"],
+        &["build", "buildx", "builder"],
         "`dunlin deploy` builds what has `build:` in the Compose file; `docker build` works as usual",
     ),
     (
@@ -84,7 +84,7 @@ mod tests {
     fn what_docker_users_type_is_answered() {
         for (before, word, part) in [
             (None, "pull", "--pull always"),
-            (Some("compose"), "pull", "--pull always"),
+            (Some("compose"), "push", "dunlin image push"),
             (None, "top", "dunlin stats"),
         ] {
             let answer = instead_of(before, word).unwrap_or_default();

@@ -32,6 +32,10 @@ pub struct ComposeArgs {
 pub enum ComposeCommand {
     /// Create or update the project's services (`dunlin deploy`)
     Up(UpArgs),
+    /// Build the images of services with this machine's Docker, and deploy nothing
+    Build(super::build::BuildArgs),
+    /// Pull the images of services on the connected node, so that the next `up` deploys them
+    Pull(super::pull::PullArgs),
     /// Remove the project (`dunlin down`)
     Down(DownArgs),
     /// List the project's replicas (`dunlin ps`)
@@ -76,9 +80,9 @@ pub struct UpArgs {
     /// Return when the services are up, and show no logs
     #[arg(short, long)]
     pub detach: bool,
-    /// Has no effect: images of `build:` are always built
-    #[arg(long)]
-    pub build: bool,
+    /// When images are built.
+    #[command(flatten)]
+    pub build: deploy::build::BuildFlags,
     /// Has no effect: a deploy waits until services are up
     #[arg(long)]
     pub wait: bool,
@@ -230,6 +234,8 @@ pub async fn run(args: &ComposeArgs, context: &mut Context) -> Result<Exit, Fail
     context.is_compose = true;
     match &args.command {
         ComposeCommand::Up(up) => super::up::run(up, &args.file, context).await,
+        ComposeCommand::Build(build) => super::build::run(build, &args.file, context).await,
+        ComposeCommand::Pull(pull) => super::pull::run(pull, &args.file, context).await,
         ComposeCommand::Down(down) => {
             let volumes = if down.volumes { "--volumes" } else { "" };
             // Docker never asks for confirmation and scripts rely on that, so only a user at a terminal is asked.
@@ -317,6 +323,8 @@ fn inside(command: &ComposeCommand, all: &[KnownService]) -> Words {
         }
         // The caller handles these: they apply to the whole project, or to no project.
         ComposeCommand::Up(_)
+        | ComposeCommand::Build(_)
+        | ComposeCommand::Pull(_)
         | ComposeCommand::Down(_)
         | ComposeCommand::Config(_)
         | ComposeCommand::Run(_)
@@ -358,6 +366,7 @@ impl UpArgs {
             ""
         };
         let mut line = words(["deploy", orphans], file);
+        line.extend(self.build.words());
         line.extend(self.pull.iter().map(|when| format!("--pull={when}")));
         line.extend(self.services.iter().map(|name| format!("--only={name}")));
         line.extend(self.no_deps.then(|| "--no-deps".to_owned()));
@@ -468,8 +477,9 @@ mod tests {
             ("dunlin compose up -d", "deploy"),
             (
                 "dunlin compose -f a.yaml -f b.yaml -p shop up -d --build --remove-orphans",
-                "deploy --remove-orphans --file=a.yaml --file=b.yaml --project-name=shop",
+                "deploy --remove-orphans --file=a.yaml --file=b.yaml --project-name=shop --build",
             ),
+            ("dunlin compose up --no-build", "deploy --no-build"),
             ("dunlin compose up --pull always", "deploy --pull=always"),
             (
                 "dunlin compose --profile dev up --no-deps web db",

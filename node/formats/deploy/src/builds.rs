@@ -11,7 +11,17 @@ use dunlin_state::model::{Constraint, ConstraintOp, ImageRef, ServiceKey, Servic
 
 use crate::{Built, Facts, migration, pin};
 
+pub use crate::pods::with_parts;
 pub use command::{name_contexts, order, words};
+
+/// When images with `build:` are built, whatever the file's `pull_policy` says.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum BuildWhen {
+    Always,
+    /// Only if there is no image of that name: deployed, on the caller's machine or in a registry.
+    Missing,
+    Never,
+}
 
 /// Prefix of the content hash in the tag of an image that was built for a project.
 const TAG: &str = "dunlin-";
@@ -21,8 +31,12 @@ const TAG_DIGITS: usize = 12;
 
 /// Whether a deploy has built this image. Its tag names its content, so no registry has a newer one.
 pub fn is_built(image: &str) -> bool {
-    let parts = ImageRef::new(image);
-    parts.local_id().is_some() && parts.tag.is_some_and(|tag| tag.starts_with(TAG))
+    ImageRef::new(image).local_id().is_some() && has_content_tag(image)
+}
+
+pub(crate) fn has_content_tag(image: &str) -> bool {
+    let tag = ImageRef::new(image).tag;
+    tag.is_some_and(|tag| tag.starts_with(TAG))
 }
 
 /// Assigns the built images to their services. Returns whether all images have been built.
@@ -44,6 +58,7 @@ pub(crate) fn find(
         let spec = &mut project.services[index].spec;
         let known = known.filter(|known| built.is_some() || known.image.starts_with(&prefix));
         match (built, known) {
+            (Some(built), _) if built.pushed().is_some() => {}
             (Some(built), known) => give(spec, built, known),
             (None, Some(known)) if is_look || facts.is_kept => take_over(spec, known),
             (None, None) if is_look => {}

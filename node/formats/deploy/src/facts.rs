@@ -43,6 +43,8 @@ pub struct Facts {
     pub sources: BTreeMap<String, String>,
     /// The images that were built for services.
     pub built: BTreeMap<ServiceKey, Built>,
+    /// Whether the caller was told to build nothing.
+    pub is_unbuilt: bool,
     /// Image lookups and their answers; `None` from a daemon that does not support the lookup.
     pub images: Vec<(ImageQuestion, Option<ImageContent>)>,
     /// The content ids of the secrets that this deploy has written. Only a node can compute them, after sealing.
@@ -81,7 +83,7 @@ pub enum Built {
     /// The registry has the image under the name that the file gives.
     Fetched,
     Image {
-        /// The image's reference, with a tag that identifies its content.
+        /// The image's reference, with a tag that identifies its content, unless the caller has [pushed](Self::pushed) it.
         image: String,
         /// The digest by which nodes identify the image, if they have it.
         digest: Option<String>,
@@ -90,6 +92,24 @@ pub enum Built {
         /// The image's architecture.
         arch: Option<String>,
     },
+}
+
+impl Built {
+    /// The digest of an image that keeps the file's tag, such as a build that the caller has pushed.
+    pub(crate) fn pushed(&self) -> Option<&str> {
+        match self {
+            Self::Image { image, digest, .. } if !crate::builds::has_content_tag(image) => {
+                digest.as_deref()
+            }
+            Self::Image { .. } | Self::Fetched => None,
+        }
+    }
+
+    /// What stored files remember. A push belongs to one deploy, since the tag may be followed afterwards.
+    pub(crate) fn lasting(&self) -> Self {
+        self.pushed()
+            .map_or_else(|| self.clone(), |_| Self::Fetched)
+    }
 }
 
 impl Facts {

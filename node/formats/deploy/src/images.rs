@@ -1,20 +1,20 @@
 //! Resolves the tags of images to digests once for each deploy, so that all nodes run the same image.
 //!
-//! A tag that the service already uses keeps its digest, so deploying the same file again changes nothing. `--pull
-//! always`, `pull_policy: always` and `dunlin restart` ask the registry again. A new tag gets the digest of the
-//! connected node's image, as with Docker Compose, or else the registry's. A tag that neither the registry nor any node
-//! has is an error before anything is sent. If the registry does not answer, the tag is stored without a digest, and
-//! each node pulls it by itself.
+//! A tag that the service already uses keeps its digest, so deploying the same file again changes nothing, unless a
+//! newer image was pulled or built under that tag on the connected node. `--pull always`, `pull_policy: always` and
+//! `dunlin restart` ask the registry again. A new tag gets the digest of the connected node's image, as with Docker
+//! Compose, or else the registry's. A tag that neither the registry nor any node has is an error before anything is
+//! sent. If the registry does not answer, the tag is stored without a digest, and each node pulls it by itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_api::{ImageContent, ImageLook, ImageQuestion, Snapshot};
+use dunlin_api::{ImageContent, ImageLook, ImageQuestion, KnownService, Snapshot};
 use dunlin_compose::units::duration_ms;
 use dunlin_compose::{Project, ProjectService};
 use dunlin_state::model::{ImageRef, PullPolicy, RuntimeKind, ServiceKey, TagRange, pin};
 
 use crate::binds::holds;
-use crate::{Facts, Pull, Refusal, migration};
+use crate::{Built, Facts, Pull, Refusal, migration};
 
 /// The lookup needed for one image of the file.
 #[derive(Debug, Default)]
@@ -22,7 +22,92 @@ struct Wanted {
     /// Whether the registry's digest takes precedence over the known one.
     newest: bool,
     /// The digest that the service was deployed with.
-    known: Option<String>,
+    known: Option<Deployed>,
+    /// The digest of a build that the caller has pushed under the tag.
+    pushed: Option<String>,
+}
+
+#[derive(Debug, Clone)]
+struct Deployed {
+    /// For a sidecar, the service that it is part of.
+    service: ServiceKey,
+    digest: String,
+}
+
+impl Wanted {
+    fn known_digest(&self) -> Option<&str> {
+        self.known.as_ref().map(|known| known.digest.as_str())
+    }
+}
+
+/// What a service's tag is pinned to.
+#[derive(Debug)]
+struct Content<'f> {
+    digest: String,
+    /// The lookup that knows its architectures.
+    answer: &'f ImageContent,
+}
+
+/// The lookups of a deploy so far.
+#[derive(Debug, Default)]
+struct Lookups<'f> {
+    contents: BTreeMap<ServiceKey, Content<'f>>,
+    open: Vec<ImageQuestion>,
+    /// The tags that could not be resolved.
+    unknown: Vec<&'f ImageContent>,
+    notes: Vec<String>,
+}
+
+impl<'f> Lookups<'f> {
+    /// The answer to a question. One that was not asked yet becomes open.
+    fn ask(&mut self, question: ImageQuestion, facts: &'f Facts) -> Option<&'f ImageContent> {
+        let answer = facts.answer(&question);
+        if answer.is_none() && !self.open.contains(&question) {
+            self.open.push(question);
+        }
+        answer?.as_ref()
+    }
+
+    /// Chooses the digest for a service that runs `known`, given the answer about its tag.
+    fn choose(
+        &mut self,
+        want: &Wanted,
+        known: Option<&Deployed>,
+        answer: &'f ImageContent,
+        facts: &'f Facts,
+    ) -> Option<Content<'f>> {
+        let content = |digest: &String, answer| Content {
+            digest: digest.clone(),
+            answer,
+        };
+        let newest = answer.digest.as_ref().filter(|_| want.newest);
+        if let Some(digest) = newest.or(want.pushed.as_ref()) {
+            return Some(content(digest, answer));
+        }
+        let Some(known) = known else {
+            return answer.digest.as_ref().map(|digest| content(digest, answer));
+        };
+        let differs = answer.digest.as_ref().is_some_and(|on| *on != known.digest);
+        // Stored files are deployed again by a rollback, which has just returned the service to its earlier image.
+        if !differs || facts.is_kept {
+            return Some(content(&known.digest, answer));
+        }
+        let question = ImageQuestion {
+            known: Some(known.digest.clone()),
+            updates_of: Some(known.service.name().to_owned()),
+            ..on_node(&answer.image)
+        };
+        let newer = self.ask(question, facts)?;
+        self.notes.extend(newer.skipped.iter().map(|reason| {
+            format!(
+                "{reason}, so it keeps its image; pull or build the tag again to deploy that one"
+            )
+        }));
+        Some(content(
+            newer.digest.as_ref().unwrap_or(&known.digest),
+            newer,
+        ))
+    }
 }
 
 /// Pins each image to a digest, keeping its tag. If lookups are still needed, returns them and pins nothing.
@@ -36,60 +121,27 @@ pub(crate) fn settle(
         name_id(&mut service.spec);
         keep_version(service, snapshot);
     }
-    let mut wanted: BTreeMap<String, Wanted> = BTreeMap::new();
-    for service in &project.services {
-        let Some(want) = want(service, when, snapshot) else {
-            continue;
-        };
-        let one = wanted.entry(service.spec.image.clone()).or_default();
-        one.newest |= want.newest;
-        one.known = one.known.take().or(want.known);
+    let mut lookups = look_up(project, when, facts, snapshot)?;
+    for question in unpinned(project, &lookups.contents, snapshot) {
+        lookups.ask(question, facts);
     }
-    let (mut contents, mut replaced) = (BTreeMap::new(), BTreeSet::new());
-    let (mut open, mut unknown, mut stale) = (Vec::new(), Vec::new(), Vec::new());
-    for (image, want) in &wanted {
-        let question = question(image, want, when);
-        let Some(answer) = facts.answer(&question) else {
-            open.push(question);
-            continue;
-        };
-        let Some(answer) = answer else {
-            continue;
-        };
-        stale.extend(unchecked(want, answer, when)?);
-        replaced.extend(replacement(want, answer, facts.is_kept).map(|_| image));
-        match choose(want, answer, facts.is_kept) {
-            Some(digest) => drop(contents.insert(image.clone(), (digest, &answer.archs))),
-            None => unknown.push(answer),
+    for service in &project.services {
+        if stays_plain(service, when, snapshot) {
+            lookups.ask(on_node(&service.spec.image), facts);
         }
     }
-    open.extend(unpinned(project, &contents, snapshot).filter(|one| facts.answer(one).is_none()));
-    let plain = Vec::from_iter(
-        project
-            .services
-            .iter()
-            .filter(|one| stays_plain(one, when, snapshot)),
-    );
-    let questions = BTreeSet::from_iter(plain.iter().map(|one| one.spec.image.as_str()))
-        .into_iter()
-        .map(on_node);
-    open.extend(Vec::from_iter(
-        questions.filter(|one| facts.answer(one).is_none() && !open.contains(one)),
-    ));
-    if !open.is_empty() {
-        return Ok(open);
+    if !lookups.open.is_empty() {
+        return Ok(lookups.open);
     }
-    report(&unknown, when, notes)?;
-    notes.extend(stale);
+    if facts.is_unbuilt {
+        check_unbuilt(project, &lookups.unknown)?;
+    }
+    report(&lookups.unknown, when, notes)?;
+    lookups.notes.dedup();
+    notes.extend(lookups.notes);
     for service in &mut project.services {
-        if let Some(own) = want(service, when, snapshot)
-            && let Some((digest, archs)) = contents.get(&service.spec.image)
-        {
-            // Services with one tag may run different contents, and must not get each other's.
-            let own = own
-                .known
-                .filter(|_| !replaced.contains(&service.spec.image));
-            pin(&mut service.spec, own.as_ref().unwrap_or(digest), archs);
+        if let Some(content) = lookups.contents.get(&service.key) {
+            pin(&mut service.spec, &content.digest, &content.answer.archs);
         }
         let is_plain = stays_plain(service, when, snapshot);
         keep_tag(service, facts, snapshot);
@@ -98,7 +150,61 @@ pub(crate) fn settle(
         }
         suit(service, snapshot, notes);
     }
-    Ok(open)
+    Ok(Vec::new())
+}
+
+fn look_up<'f>(
+    project: &Project,
+    when: Option<Pull>,
+    facts: &'f Facts,
+    snapshot: &Snapshot,
+) -> Result<Lookups<'f>, Refusal> {
+    let mut users: BTreeMap<&str, BTreeMap<&ServiceKey, Wanted>> = BTreeMap::new();
+    for service in &project.services {
+        let pushed = facts.built.get(&service.key).and_then(Built::pushed);
+        let wanted = want(service, when, snapshot);
+        if let Some(mut wanted) = wanted.or(pushed.map(|_| Wanted::default())) {
+            wanted.pushed = pushed.map(str::to_owned);
+            let of_tag = users.entry(&service.spec.image).or_default();
+            of_tag.insert(&service.key, wanted);
+        }
+    }
+    let mut lookups = Lookups::default();
+    for (image, users) in users {
+        let want = Wanted {
+            newest: users.values().any(|one| one.newest),
+            known: users.values().find_map(|one| one.known.clone()),
+            pushed: users.values().find_map(|one| one.pushed.clone()),
+        };
+        let Some(answer) = lookups.ask(question(image, &want, when), facts) else {
+            continue;
+        };
+        lookups.notes.extend(unchecked(&want, answer, when)?);
+        if answer.digest.is_none() && want.known.is_none() && want.pushed.is_none() {
+            lookups.unknown.push(answer);
+        }
+        for (key, own) in users {
+            // Services with one tag may run different contents, and must not get each other's. A new one joins the first.
+            let known = own.known.as_ref().or(want.known.as_ref());
+            if let Some(content) = lookups.choose(&want, known, answer, facts) {
+                lookups.contents.insert(key.clone(), content);
+            }
+        }
+    }
+    Ok(lookups)
+}
+
+/// Refuses `--no-build` if the image of a service with `build:` cannot be found.
+fn check_unbuilt(project: &Project, unknown: &[&ImageContent]) -> Result<(), Refusal> {
+    let mut buildable = project.services.iter().filter(|one| one.build.is_some());
+    let lacking = buildable.find_map(|one| unknown.iter().find(|of| of.image == one.spec.image));
+    let Some(lacking) = lacking else {
+        return Ok(());
+    };
+    let image = &lacking.image;
+    let reason = lacking.reason.as_deref().unwrap_or("no node has it");
+    let text = format!("cannot find the image {image}: {reason}; nothing was changed");
+    Err(Refusal::new(text).hint("push the image first, or deploy without --no-build"))
 }
 
 /// Docker takes the id of an image in place of its name. No registry has such an image, so nodes lend it to each other.
@@ -113,7 +219,7 @@ fn name_id(spec: &mut dunlin_state::model::ServiceSpec) {
 /// Copies the architecture constraint of an image that the service already has. If no node has a matching architecture,
 /// nodes may still run the image by emulation.
 fn suit(service: &mut ProjectService, snapshot: &Snapshot, notes: &mut Vec<String>) {
-    let known = snapshot.service(&service.key).map(|known| &known.spec);
+    let known = deployed(&service.key, snapshot).map(|known| &known.spec);
     let known = known.filter(|known| known.image == service.spec.image);
     let placement = &mut service.spec.placement;
     if let Some(known) = known.filter(|_| placement.for_image.is_none()) {
@@ -148,6 +254,13 @@ fn keep_version(service: &mut ProjectService, snapshot: &Snapshot) {
 }
 
 fn question(image: &str, want: &Wanted, when: Option<Pull>) -> ImageQuestion {
+    if let Some(pushed) = want.pushed.as_ref().filter(|_| !want.newest) {
+        // Only its architectures are open.
+        return ImageQuestion {
+            look: ImageLook::NodeFirst,
+            ..on_node(&ImageRef::pinned(image, pushed))
+        };
+    }
     ImageQuestion {
         image: image.to_owned(),
         look: match (want.newest, &want.known, when) {
@@ -155,7 +268,7 @@ fn question(image: &str, want: &Wanted, when: Option<Pull>) -> ImageQuestion {
             (false, None, Some(Pull::Missing | Pull::Always) | None) => ImageLook::NodeFirst,
             (false, ..) => ImageLook::Node,
         },
-        known: want.known.clone(),
+        known: want.known_digest().map(str::to_owned),
         updates_of: None,
     }
 }
@@ -198,16 +311,15 @@ fn known_tag<'s>(
 /// Lookups of the node's own image for each tag that was deployed without a digest.
 fn unpinned(
     project: &Project,
-    contents: &BTreeMap<String, (String, &Vec<String>)>,
+    contents: &BTreeMap<ServiceKey, Content<'_>>,
     snapshot: &Snapshot,
-) -> impl Iterator<Item = ImageQuestion> {
+) -> Vec<ImageQuestion> {
     let tags = project.services.iter().filter_map(|service| {
-        let image = &service.spec.image;
-        let digest = contents.get(image).map(|(digest, _)| digest.as_str());
-        known_tag(service, digest.or(ImageRef::new(image).digest), snapshot)
+        let digest = contents.get(&service.key).map(|one| one.digest.as_str());
+        let named = ImageRef::new(&service.spec.image).digest;
+        known_tag(service, digest.or(named), snapshot)
     });
-    let tags: BTreeSet<&str> = tags.collect();
-    tags.into_iter().map(on_node)
+    tags.map(on_node).collect()
 }
 
 fn on_node(image: &str) -> ImageQuestion {
@@ -256,14 +368,15 @@ fn want(service: &ProjectService, when: Option<Pull>, snapshot: &Snapshot) -> Op
         Some(when) => when == Pull::Always,
         None => policy == Some(PullPolicy::Always) && !is_recent(service, snapshot),
     };
-    let known = known(&service.key, &spec.image, snapshot);
-    if known == Some(None) && !newest {
+    let known = known(service, snapshot);
+    if matches!(known, Some(None)) && !newest {
         // The tag was deployed without a digest, as when no registry answered. The replicas keep running unchanged.
         return None;
     }
     Some(Wanted {
         newest,
         known: known.flatten(),
+        pushed: None,
     })
 }
 
@@ -287,11 +400,23 @@ fn period_ms(policy: &str) -> Option<u64> {
     }
 }
 
+/// The deployed service of this name. A one-off run has the image of its service.
+fn deployed<'s>(service: &ServiceKey, snapshot: &'s Snapshot) -> Option<&'s KnownService> {
+    let served = service.served_by_job().filter(|_| service.is_one_off());
+    let own = snapshot.service(service);
+    own.or_else(|| snapshot.service(&served?))
+}
+
 /// Whether a service already has this tag, and with which digest.
-fn known(service: &ServiceKey, image: &str, snapshot: &Snapshot) -> Option<Option<String>> {
-    let known = &snapshot.service(service)?.spec.image;
-    let digest = ImageRef::new(known).digest.map(str::to_owned);
-    ImageRef::is_same_tag(known, image).then_some(digest)
+fn known(service: &ProjectService, snapshot: &Snapshot) -> Option<Option<Deployed>> {
+    let known = deployed(&service.key, snapshot)?;
+    let part = service.written.part.as_ref();
+    let digest = ImageRef::new(&known.spec.image).digest;
+    let deployed = digest.map(|digest| Deployed {
+        service: part.map_or(&known.service, |part| &part.of).clone(),
+        digest: digest.to_owned(),
+    });
+    ImageRef::is_same_tag(&known.spec.image, &service.spec.image).then_some(deployed)
 }
 
 /// Refuses `--pull always` if the registry did not resolve a tag. A file's `pull_policy` only gets a warning, so that
@@ -301,7 +426,7 @@ fn unchecked(
     answer: &ImageContent,
     when: Option<Pull>,
 ) -> Result<Option<String>, Refusal> {
-    let known = want.known.as_deref();
+    let known = want.known_digest();
     if !want.newest || answer.digest.is_some() || (answer.absent && known.is_none()) {
         return Ok(None);
     }
@@ -313,23 +438,6 @@ fn unchecked(
         return Err(Refusal::new(format!("{text}; nothing was changed")).hint(hint));
     }
     Ok(known.map(|_| format!("warning: {text}; the deployed image stays")))
-}
-
-/// Chooses the digest to pin for an image.
-fn choose(want: &Wanted, answer: &ImageContent, is_kept: bool) -> Option<String> {
-    replacement(want, answer, is_kept)
-        .or(want.known.as_ref())
-        .or(answer.digest.as_ref())
-        .cloned()
-}
-
-/// The digest that takes the place of the deployed ones. An image built on this node does, but not when stored files are
-/// deployed again: a rollback has just returned the service to its earlier image.
-fn replacement<'a>(want: &Wanted, answer: &'a ImageContent, is_kept: bool) -> Option<&'a String> {
-    answer
-        .digest
-        .as_ref()
-        .filter(|_| want.newest || answer.local && !is_kept)
 }
 
 /// Reports the tags that could not be resolved, or refuses the deploy.

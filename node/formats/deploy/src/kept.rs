@@ -145,7 +145,11 @@ impl Kept {
             namespace: sources.namespace.clone(),
             home: facts.home.clone(),
             files,
-            built: facts.built.clone(),
+            built: facts
+                .built
+                .iter()
+                .map(|(key, built)| (key.clone(), built.lasting()))
+                .collect(),
             delivered: decided
                 .services
                 .iter()

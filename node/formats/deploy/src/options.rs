@@ -4,6 +4,8 @@ use dunlin_compose::Choice;
 
 use serde::{Deserialize, Serialize};
 
+use crate::builds::BuildWhen;
+
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Options {
@@ -23,6 +25,8 @@ pub struct Options {
     /// Further risks that the user accepts, separated by commas.
     pub accept: String,
     pub pull: Option<Pull>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub build: Option<BuildWhen>,
     /// What happens to stored secrets that manifests would change.
     pub secrets: Option<dunlin_api::ChangedSecrets>,
     /// Whether this is a dry run: no image is built, and services keep their current images.

@@ -6,7 +6,7 @@ use dunlin_api::{KnownService, Snapshot};
 use dunlin_compose::Project;
 
 /// The snapshot with an entry for each such container that is deployed already, so that its image keeps its digest.
-pub(crate) fn with_parts<'s>(project: &Project, snapshot: &'s Snapshot) -> Cow<'s, Snapshot> {
+pub fn with_parts<'s>(project: &Project, snapshot: &'s Snapshot) -> Cow<'s, Snapshot> {
     let mut whole = Cow::Borrowed(snapshot);
     if project
         .services

@@ -8,6 +8,7 @@ use dunlin_compose::Recording;
 use dunlin_state::model::{CheckoutPath, ProjectKey, ServiceKey};
 use serde::{Deserialize, Serialize};
 
+use crate::builds::BuildWhen;
 use crate::{Built, Facts, OnDisk, Options};
 
 /// Without `Debug`, since it holds passwords. The fields of the client's machine are those of [`Facts`].
@@ -104,6 +105,7 @@ impl Submission {
             paths: self.paths.clone(),
             checkouts: self.checkouts.clone(),
             built: self.built.clone(),
+            is_unbuilt: self.options.build == Some(BuildWhen::Never),
             images: self.images.clone(),
             ..Facts::default()
         }

@@ -12,7 +12,7 @@ use futures::stream::BoxStream;
 use super::RuntimesHandle;
 pub use super::docker::images::{
     Borrowed, Description, Found, ImageDisk, ImagePeers, Lent, Look, NotLent, Piles, Shared,
-    StoredImage, Verdict,
+    StoredImage, TagComparison, Verdict,
 };
 use crate::registry::Registry;
 
@@ -44,6 +44,11 @@ impl RuntimesHandle {
             Some(docker) => docker.look_up(image, namespace, look).await,
             None => Found::Unknown(NO_CONTAINERS.to_owned()),
         }
+    }
+
+    /// Compares the image of a tag with the pinned image of a service. `None` if this node lacks the tag.
+    pub async fn compare_image_tag(&self, tag: &str, running: &str) -> Option<TagComparison> {
+        self.shared.docker.as_ref()?.compare_tag(tag, running).await
     }
 
     /// Resolves an image's tag or digest in its registry, or returns the reason why that failed.

@@ -92,7 +92,8 @@ pub use files::volatile_dir;
 pub use images::{
     Borrowed as BorrowedImage, Description as ImageDescription, Found as FoundImage, ImageDisk,
     ImagePeers, Lent as LentImage, Look as LookAtImage, NotLent as ImageNotLent,
-    Piles as ImagePiles, Shared as SharedImage, StoredImage, Verdict as LoginVerdict,
+    Piles as ImagePiles, Shared as SharedImage, StoredImage, TagComparison,
+    Verdict as LoginVerdict,
 };
 pub use kept_logs::{KEEP_LOGS, KeptLine, forget_logs};
 pub use logs::{LogChunk, LogError, LogFilter, LogLine, LogQuery, LogStream};

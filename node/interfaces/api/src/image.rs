@@ -27,6 +27,7 @@ pub struct ImageQuestion {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub known: Option<String>,
     /// The name of a service of the namespace that runs this tag. The answer then describes its possible updates.
+    /// With the look `node`, it has the service's own digest unless the node's image is newer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub updates_of: Option<String>,
 }
@@ -43,6 +44,8 @@ pub enum ImageLook {
     NodeFirst,
     /// In the registry. If that gives no result, only an image that was built or loaded on the node counts.
     RegistryFirst,
+    /// In the registry, and the node pulls the image and gives it the tag.
+    Pull,
 }
 
 impl ImageLook {
@@ -89,6 +92,9 @@ pub struct ImageContent {
     /// With `updates_of`: why no automatic update takes the tag's image.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub skipped: Option<String>,
+    /// With `updates_of` and the look `node`: for how long the service has had its image, in milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deployed_for_ms: Option<u64>,
     /// Why the tag could not be resolved, or the versions could not be listed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,

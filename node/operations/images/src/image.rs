@@ -196,15 +196,20 @@ pub async fn find(server: &Images, mut stream: Stream, image: &str) {
     let _gone = stream.shutdown().await;
 }
 
-/// Whether another node may have an image with this name: one has it, or one does not answer.
-pub(crate) async fn may_be_elsewhere(
-    streams: &Streams,
-    engine: &EngineHandle,
-    image: &str,
-) -> bool {
+/// What the other nodes say about an image.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Elsewhere {
+    Yes,
+    /// A node does not answer.
+    Perhaps,
+    No,
+}
+
+/// Whether another node has an image with this name.
+pub(crate) async fn elsewhere(streams: &Streams, engine: &EngineHandle, image: &str) -> Elsewhere {
     let others = engine.ask(|engine| lenders(engine).map(destination).collect::<Vec<_>>());
     let Ok(others) = others.await else {
-        return true;
+        return Elsewhere::Perhaps;
     };
     let answers = stream::iter(others).map(async |other| {
         let request = StreamRequest::HasImage {
@@ -214,15 +219,22 @@ pub(crate) async fn may_be_elsewhere(
             let mut frames = Frames::new(streams.open(&other, request).await.ok()?);
             frames.next().await.ok()?
         };
-        !matches!(timeout(ASK, asked).await, Ok(Some(ExecFrame::Exit(1))))
+        match timeout(ASK, asked).await {
+            Ok(Some(ExecFrame::Exit(0))) => Elsewhere::Yes,
+            Ok(Some(ExecFrame::Exit(1))) => Elsewhere::No,
+            _ => Elsewhere::Perhaps,
+        }
     });
     let mut answers = std::pin::pin!(answers.buffer_unordered(AT_ONCE));
-    while let Some(may_have) = answers.next().await {
-        if may_have {
-            return true;
+    let mut all = Elsewhere::No;
+    while let Some(answer) = answers.next().await {
+        match answer {
+            Elsewhere::Yes => return answer,
+            Elsewhere::Perhaps => all = answer,
+            Elsewhere::No => {}
         }
     }
-    false
+    all
 }
 
 /// Loads the uploaded archive into the container engine until it is complete, the client disconnects or the daemon

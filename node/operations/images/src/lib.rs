@@ -3,6 +3,7 @@
 pub mod blobs;
 pub mod doctor;
 pub mod image;
+mod newer;
 pub mod operations;
 mod pulls;
 mod spares;

@@ -14,9 +14,9 @@ use dunlin_runtime::{FoundImage, LoginVerdict as Verdict, LookAtImage, RuntimesH
 use dunlin_state::model::ImageRef;
 use futures::{FutureExt as _, StreamExt as _, stream};
 
-use crate::image::may_be_elsewhere;
+use crate::image::{Elsewhere, elsewhere};
 use crate::stored::ask as ask_for_stored;
-use crate::{Images, updates};
+use crate::{Images, newer, updates};
 
 /// Maximum images per request: enough for the largest deploy.
 const MAX_IMAGES: usize = 500;
@@ -35,8 +35,31 @@ pub async fn contents(context: &Images, call: Call<op::Images>) -> Answer<ImageL
         );
         return Err(Failure::new(ErrorCode::BadRequest, text));
     }
+    if call.caller.confined().is_some() {
+        check_pulls(context, &namespace, &request.images).await?;
+    }
     let images = look_up_all(context, &namespace, request.images).await?;
     Ok(ImageList { images })
+}
+
+/// The engine's tags are the same for all namespaces, so a caller without access to hosts must not pull over a build.
+async fn check_pulls(context: &Images, namespace: &str, questions: &[ImageQuestion]) -> Answer<()> {
+    let runtimes = &context.runtimes;
+    for pull in questions.iter().filter(|one| one.look == ImageLook::Pull) {
+        let image = &pull.image;
+        if !runtimes.has_image(image).await {
+            continue;
+        }
+        let here = runtimes.look_up_image((image, None), namespace, LookAtImage::HereFirst);
+        if !matches!(here.await, FoundImage::Registry(_)) {
+            let text = format!(
+                "{image} was built or loaded on {}, and your role may not replace it; deploy with `--pull always`",
+                context.name
+            );
+            return Err(Failure::new(ErrorCode::Forbidden, text));
+        }
+    }
+    Ok(())
 }
 
 /// Resolves tags with the registry credentials of a namespace.
@@ -61,20 +84,8 @@ pub async fn look_up_all(
         {
             return answer;
         }
-        let found = match pushed {
-            Some(content) if question.look != ImageLook::RegistryFirst => FoundImage::Here(content),
-            pushed => {
-                let found = look_up(runtimes, namespace, &question).await;
-                let is_found = matches!(found, FoundImage::Registry(_) | FoundImage::Here(_));
-                let pushed = pushed.filter(|_| !is_found);
-                pushed.map_or(found, FoundImage::Here)
-            }
-        };
-        let absent = matches!(found, FoundImage::Absent(_))
-            && !may_be_elsewhere(&context.streams, &context.engine, &question.image).await;
+        let mut answer = resolve(context, namespace, &question, pushed).boxed().await;
         let known = question.known;
-        let mut answer = answer(question.image, found);
-        answer.absent = absent;
         // If the service already has this digest, its architectures are known too.
         if let Some(digest) = answer.digest.as_ref().filter(|_| !are_alike)
             && known.as_ref() != Some(digest)
@@ -85,6 +96,42 @@ pub async fn look_up_all(
         answer
     });
     Ok(answers.buffered(AT_ONCE).collect().await)
+}
+
+/// `pushed` is the content that was pushed to the cluster under the tag, which is never an old copy.
+async fn resolve(
+    context: &Images,
+    namespace: &str,
+    question: &ImageQuestion,
+    pushed: Option<String>,
+) -> ImageContent {
+    let image = &question.image;
+    let is_near = matches!(question.look, ImageLook::Node | ImageLook::NodeFirst);
+    if let Some(content) = pushed.clone().filter(|_| is_near) {
+        return answer(image.clone(), FoundImage::Here(content));
+    }
+    let mut found = look_up(&context.runtimes, namespace, question).await;
+    let is_found = matches!(found, FoundImage::Registry(_) | FoundImage::Here(_));
+    let ask_others = async || elsewhere(&context.streams, &context.engine, image).await;
+    let parts = ImageRef::new(image);
+    let deployed = parts
+        .local_id()
+        .filter(|_| parts.digest == question.known.as_deref());
+    if let Some(content) = pushed.filter(|_| !is_found) {
+        found = FoundImage::Here(content);
+    } else if let Some(content) = deployed.filter(|_| !is_found)
+        && ask_others().await == Elsewhere::Yes
+    {
+        // The nodes that run a deployed build have it, so the client need not send it to this one.
+        found = FoundImage::Here(content.to_owned());
+    }
+    let absent = matches!(found, FoundImage::Absent(_)) && ask_others().await == Elsewhere::No;
+    let mut answer = answer(image.clone(), found);
+    answer.absent = absent;
+    if question.look == ImageLook::Node {
+        newer::weigh(context, namespace, question, &mut answer).await;
+    }
+    answer
 }
 
 /// Whether all nodes that run containers have the same architecture.
@@ -104,6 +151,7 @@ async fn look_up(
         ImageLook::Node => LookAtImage::Here,
         ImageLook::NodeFirst => LookAtImage::HereFirst,
         ImageLook::RegistryFirst => LookAtImage::RegistryFirst,
+        ImageLook::Pull => LookAtImage::Pull,
     };
     let image = (question.image.as_str(), question.known.as_deref());
     runtimes.look_up_image(image, namespace, look).await

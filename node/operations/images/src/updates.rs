@@ -1,6 +1,6 @@
 //! Looks up the facts from which [`choose`] decides about a service's update.
 
-use dunlin_api::{ImageContent, ImageQuestion};
+use dunlin_api::{ImageContent, ImageLook, ImageQuestion};
 use dunlin_base::Context;
 use dunlin_core::engine::Engine;
 use dunlin_core::images::choice::{Choice, Manifest, NodeArchs, choose};
@@ -94,6 +94,9 @@ pub(crate) async fn describe(
     namespace: &str,
     question: &ImageQuestion,
 ) -> Option<ImageContent> {
+    if question.look == ImageLook::Node {
+        return None;
+    }
     let key = ServiceKey::new(namespace, question.updates_of.as_ref()?).ok()?;
     let find = |engine: &Engine, key: &ServiceKey| {
         let service = engine.desired().services.get(key)?;

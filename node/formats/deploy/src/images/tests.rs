@@ -11,40 +11,54 @@ fn answer(digest: Option<&str>, local: bool) -> ImageContent {
     }
 }
 
-#[test]
-fn a_tag_keeps_its_content_until_the_newest_is_requested() {
-    let want = |newest, known: Option<&str>| Wanted {
+fn want(newest: bool, known: Option<&str>) -> Wanted {
+    let known = known.map(|digest| Deployed {
+        service: "shop/web".parse().unwrap(),
+        digest: digest.to_owned(),
+    });
+    Wanted {
         newest,
-        known: known.map(str::to_owned),
+        known,
+        pushed: None,
+    }
+}
+
+/// The digest that is chosen if the node has `on_node`, and names `newer` as the newer of the two.
+fn chosen(want: &Wanted, on_node: Option<&str>, newer: &str) -> Option<String> {
+    let found = answer(on_node, false);
+    let mut facts = Facts::default();
+    loop {
+        let mut lookups = Lookups::default();
+        let content = lookups.choose(want, want.known.as_ref(), &found, &facts);
+        let Some(question) = lookups.open.pop() else {
+            return content.map(|content| content.digest);
+        };
+        assert_eq!(question.updates_of.as_deref(), Some("web"));
+        facts
+            .images
+            .push((question, Some(answer(Some(newer), false))));
+    }
+}
+
+#[test]
+fn a_tag_keeps_its_content_until_a_newer_one_is_at_hand_or_requested() {
+    let pushed = Wanted {
+        pushed: Some("pushed".to_owned()),
+        ..want(false, Some("old"))
     };
     let table = [
-        (want(false, None), answer(Some("new"), false), Some("new")),
-        (
-            want(false, Some("old")),
-            answer(Some("new"), false),
-            Some("old"),
-        ),
-        (want(false, Some("old")), answer(None, false), Some("old")),
-        // Rebuilt on the node.
-        (
-            want(false, Some("old")),
-            answer(Some("id+new"), true),
-            Some("id+new"),
-        ),
-        (
-            want(true, Some("old")),
-            answer(Some("new"), false),
-            Some("new"),
-        ),
-        (want(true, Some("old")), answer(None, false), Some("old")),
-        (want(false, None), answer(None, false), None),
+        (want(false, None), Some("other"), "", Some("other")),
+        (want(false, Some("old")), Some("other"), "old", Some("old")),
+        (want(false, Some("old")), Some("new"), "new", Some("new")),
+        (want(false, Some("old")), None, "", Some("old")),
+        (want(true, Some("old")), Some("new"), "", Some("new")),
+        (want(true, Some("old")), None, "", Some("old")),
+        (want(false, None), None, "", None),
+        (pushed, None, "", Some("pushed")),
     ];
-    for (want, answer, expected) in table {
-        assert_eq!(
-            choose(&want, &answer, false).as_deref(),
-            expected,
-            "{want:?}"
-        );
+    for (want, on_node, newer, expected) in table {
+        let found = chosen(&want, on_node, newer);
+        assert_eq!(found.as_deref(), expected, "{want:?} {on_node:?}");
     }
 }
 
@@ -79,10 +93,7 @@ fn policies_that_ask_now_and_then_say_how_often() {
 
 #[test]
 fn a_tag_that_could_not_be_checked_never_passes_for_the_newest() {
-    let want = Wanted {
-        newest: true,
-        known: Some("old".to_owned()),
-    };
+    let want = want(true, Some("old"));
     let (failed, always) = (answer(None, false), Some(Pull::Always));
     assert!(unchecked(&want, &failed, always).is_err());
     let warning = unchecked(&want, &failed, None).unwrap().unwrap();

@@ -34,6 +34,7 @@ use peers::Lending;
 use permits::Permits;
 use registry::Refusal;
 use sweep::Brought;
+use tags::Sightings;
 use transfers::{Transfer, Transfers};
 
 mod access;
@@ -51,6 +52,7 @@ mod peers;
 mod permits;
 mod registry;
 mod sweep;
+mod tags;
 mod transfers;
 
 pub use check::Verdict;
@@ -60,6 +62,7 @@ pub use elsewhere::Description;
 pub use look::{Found, Look};
 pub use peers::{Borrowed, ImagePeers, Lent, NotLent, Shared};
 pub use sweep::StoredImage;
+pub use tags::TagComparison;
 
 /// Timeouts for a registry to start responding: `QUICK` while other nodes may have the image, `PATIENT` when none has
 /// it.
@@ -82,6 +85,7 @@ pub(super) struct Images {
     manifests: Manifests,
     files: LayerFiles,
     brought: Brought,
+    sightings: Sightings,
     lending: Lending,
     transfers: Transfers,
     /// Notified when a replica takes an image, which may be a new one.
@@ -100,14 +104,17 @@ impl Images {
             manifests: Manifests::default(),
             files: LayerFiles::default(),
             brought: Brought::read(&config.data_dir),
+            sightings: Sightings::read(&config.data_dir),
             lending: Lending::new(config.images.rate),
             transfers: Transfers::default(),
             used: Notify::new(),
         }
     }
 
+    /// Services that share a build name one content differently, and wait for one transfer.
     fn transfer(&self, image: &str) -> Arc<Transfer> {
-        self.transfers.of(image)
+        let content = ImageRef::new(image).local_id();
+        self.transfers.of(content.unwrap_or(image))
     }
 
     /// Records that Dunlin fetched the image, if it was not among the images in `before`.
@@ -131,6 +138,11 @@ impl DockerRuntime {
     ) -> Found {
         match self.inner.client() {
             Some(engine) => {
+                if look == Look::Pull
+                    && let Err(refusal) = self.pull_tag(image.0, namespace).await
+                {
+                    return refusal.into();
+                }
                 let images = &self.inner.images;
                 images.look_up(&engine, image, namespace, look).await
             }

@@ -35,6 +35,8 @@ pub enum Look {
     HereFirst,
     /// In the registry; if that fails, only an image that was built or loaded on this node counts.
     RegistryFirst,
+    /// On this node, after a pull of the tag.
+    Pull,
 }
 
 impl Images {
@@ -49,12 +51,15 @@ impl Images {
         let image = with_tag(image);
         let asked = match look {
             Look::RegistryFirst => Some(self.ask(engine, &image, namespace).await),
-            Look::Here | Look::HereFirst => None,
+            Look::Here | Look::HereFirst | Look::Pull => None,
         };
         if let Some(Ok(meaning)) = asked {
             return Found::Registry(meaning.digest);
         }
         let here = self.find(engine, &image).await.ok().flatten();
+        if let Some(here) = &here {
+            self.sightings.note(&image, here).await;
+        }
         // A client then sends its own copy of what another namespace has uploaded.
         let here = here.filter(|here| {
             !matches!(digest(here, &image, known), Digest::None)
@@ -82,7 +87,9 @@ impl Images {
             (Some(here), ..) => match origin(&here) {
                 Digest::Pulled(digest) => Found::Registry(digest),
                 // A service that has its image from a registry keeps it, unless the one here was built here.
-                Digest::Perhaps(digest) if look == Look::HereFirst || is_pulled(known) => {
+                Digest::Perhaps(digest)
+                    if matches!(look, Look::HereFirst | Look::Pull) || is_pulled(known) =>
+                {
                     let named = format!("{}@{digest}", ImageRef::new(&image).name);
                     match self.ask(engine, &named, namespace).await {
                         Ok(meaning) => Found::Registry(meaning.digest),

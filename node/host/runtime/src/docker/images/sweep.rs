@@ -74,7 +74,7 @@ struct Removable {
 }
 
 /// Whether `deploy` created this tag when it built an image.
-fn is_built(tag: &str) -> bool {
+pub(super) fn is_built(tag: &str) -> bool {
     let hash = ImageRef::new(tag)
         .tag
         .and_then(|tag| tag.strip_prefix(BUILT));

@@ -1,0 +1,150 @@
+//! Tells when a tag of this engine came to name its image, so that a deploy can tell a new image from an old copy.
+//!
+//! No single source does. Docker records when an image was last tagged, but its classic store omits pulls, and Podman
+//! records nothing. Creation times are those of the cache after a rebuild, and 1970 in reproducible builds. So the node
+//! also remembers what each tag named at earlier lookups.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use bollard::query_parameters::TagImageOptions;
+use dunlin_state::model::{ImageRef, ImageTimes};
+use serde::{Deserialize, Serialize};
+
+use super::super::DockerRuntime;
+use super::super::kept::Kept;
+use super::registry::Refusal;
+use super::{Image, NO_ENGINE, PATIENT, sweep, with_tag};
+
+/// The table's file in the data directory.
+const FILE: &str = "image-tags.json";
+
+/// Number of tags in the table. The one that has not moved for the longest time gives way.
+const MAX_TAGS: usize = 1_000;
+
+/// What lookups have seen of a tag.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Sighting {
+    content: String,
+    /// The time of the first lookup that found this content.
+    since: u64,
+    /// The content that the lookup before it found.
+    previous: Option<String>,
+}
+
+#[derive(Debug)]
+pub(super) struct Sightings(Kept<BTreeMap<String, Sighting>>);
+
+impl Sightings {
+    pub(super) fn read(data_dir: &Path) -> Self {
+        Self(Kept::read(data_dir, FILE))
+    }
+
+    /// Records what a tag names now.
+    pub(super) async fn note(&self, tag: &str, image: &Image) {
+        let (Some(key), Some(content)) = (key(tag), image.content()) else {
+            return;
+        };
+        let previous = self.of(tag).map(|seen| seen.content);
+        if previous.as_ref() == Some(&content) {
+            return;
+        }
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        let since = u64::try_from(now.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
+        let seen = Sighting {
+            content,
+            since,
+            previous,
+        };
+        let change = |all: &mut BTreeMap<String, Sighting>| {
+            all.insert(key, seen);
+            let oldest = all.iter().min_by_key(|(_, seen)| seen.since);
+            if let Some(oldest) = oldest.map(|(key, _)| key.clone())
+                && all.len() > MAX_TAGS
+            {
+                all.remove(&oldest);
+            }
+        };
+        self.0.change(change).await;
+    }
+
+    fn of(&self, tag: &str) -> Option<Sighting> {
+        self.0.get().get(&key(tag)?).cloned()
+    }
+}
+
+fn key(image: &str) -> Option<String> {
+    let parts = ImageRef::new(image);
+    let tag = parts.tag.filter(|_| parts.digest.is_none())?;
+    Some(format!("{}:{tag}", parts.repository()))
+}
+
+/// The image of a tag on this node, beside the image that a service runs. Times are milliseconds since the Unix epoch.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct TagComparison {
+    /// Whether both have the same content, perhaps under different digests.
+    pub is_same: bool,
+    pub times: ImageTimes,
+    /// Whether the image has further tags, to which its time of tagging may belong.
+    pub has_other_tags: bool,
+    /// When a lookup first found this image under the tag.
+    pub seen_since: Option<u64>,
+    /// Whether the tag named the service's image before that.
+    pub follows_running: bool,
+    /// When the service's image was created, if this node has it.
+    pub running_created: Option<u64>,
+}
+
+fn times(image: &Image) -> ImageTimes {
+    ImageTimes::of(&serde_json::to_value(&image.found).unwrap_or_default())
+}
+
+impl DockerRuntime {
+    pub(crate) async fn compare_tag(&self, tag: &str, running: &str) -> Option<TagComparison> {
+        let engine = self.inner.client()?;
+        let images = &self.inner.images;
+        let tag = with_tag(tag);
+        let here = images.find(&engine, &tag).await.ok()??;
+        let there = images.find(&engine, running).await.ok().flatten();
+        let named = ImageRef::new(running).local_id().map(str::to_owned);
+        let content = there.as_ref().and_then(Image::content).or(named);
+        let seen = images.sightings.of(&tag);
+        let mut tags = here.found.repo_tags.iter().flatten();
+        Some(TagComparison {
+            is_same: content.is_some() && here.content() == content,
+            times: times(&here),
+            has_other_tags: tags.any(|other| {
+                !other.contains('@')
+                    && !sweep::is_built(other)
+                    && !ImageRef::is_same_tag(other, &tag)
+            }),
+            seen_since: seen.as_ref().map(|seen| seen.since),
+            follows_running: content.is_some() && seen.is_some_and(|seen| seen.previous == content),
+            running_created: there.and_then(|there| times(&there).created),
+        })
+    }
+
+    /// Pulls a tag as `docker pull` does, with the namespace's login.
+    pub(super) async fn pull_tag(&self, image: &str, namespace: &str) -> Result<(), Refusal> {
+        let engine = self.inner.client();
+        let engine = engine.ok_or_else(|| Refusal::transient(NO_ENGINE))?;
+        let image = with_tag(image);
+        let before = sweep::ids(&engine).await;
+        let pulled = self.inner.fetch(&engine, &image, namespace, PATIENT);
+        let pulled = pulled.await?;
+        let images = &self.inner.images;
+        images.note(before.as_ref(), &pulled, &image).await;
+        let parts = ImageRef::new(&image);
+        if parts.digest.is_some() {
+            return Ok(());
+        }
+        // Tagging it once more makes Docker's classic store record the time.
+        let options = TagImageOptions {
+            repo: Some(parts.name.to_owned()),
+            tag: parts.tag.map(str::to_owned),
+        };
+        let tagged = engine.client.tag_image(pulled.id(), Some(options)).await;
+        tagged.map_err(|error| Refusal::from(&error))
+    }
+}
