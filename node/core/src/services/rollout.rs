@@ -23,8 +23,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::{Desired, RolloutChange, Service};
 use dunlin_state::model::{
-    Availability, Claim, FailureAction, Mode, NodeId, Phase, Phrase, ServiceKey, Slot, Trial,
-    UpdatePolicy,
+    Availability, Claim, Condition, FailureAction, Mode, NodeId, Phase, Phrase, ServiceKey, Slot,
+    Trial, UpdatePolicy,
 };
 
 use crate::cluster::Cluster;
@@ -367,7 +367,11 @@ impl<'a> Rollout<'a> {
     /// data that the new one has migrated.
     fn goes_back_by_default(&self) -> bool {
         let Service { spec, rollout, .. } = self.service;
-        let has_data = spec.may_migrate_data() || self.cluster.atlas().has_unnamed(self.key);
+        // A job that it waits for has run with the new image, as a hook has.
+        let mut conditions = spec.depends_on.iter().map(|needs| needs.condition);
+        let has_data = spec.may_migrate_data()
+            || conditions.any(|condition| condition == Condition::ServiceCompletedSuccessfully)
+            || self.cluster.atlas().has_unnamed(self.key);
         rollout.unattended && !spec.policy.pauses_on_failure && !has_data
     }
 }
