@@ -1,6 +1,7 @@
 //! `x-dunlin.http`: the requests that the cluster's HTTP proxy routes to a service. Also translates settings for other
 //! proxies: Traefik labels ([`traefik`]) and nginx-proxy variables ([`virtual_host`]).
 
+mod app_protocol;
 mod borrowed;
 mod order;
 mod rule;
@@ -10,11 +11,12 @@ mod virtual_host;
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::model::{
-    BadHttpRoute, Cidr, HttpRoute, HttpStep, MAX_HTTP_ROUTES, PortSpec, Protocol, RuntimeKind,
-    ServiceSpec, is_host,
+    BadHttpRoute, Cidr, HttpProtocol, HttpRoute, HttpStep, MAX_HTTP_ROUTES, PortSpec, Protocol,
+    RuntimeKind, ServiceSpec, is_host,
 };
 use hickory_proto::rr::Name;
 
+pub use self::app_protocol::follow_app_protocol;
 pub use self::borrowed::{borrow_middlewares, lacks_middlewares, routes_of};
 use self::order::Ranked;
 use self::traefik::Middlewares;
@@ -26,6 +28,11 @@ use super::report::Report;
 use super::service::Read;
 use super::support::HTTP;
 use crate::units::bytes;
+
+const PROTOCOLS: &[(&str, HttpProtocol)] = &[
+    ("http1", HttpProtocol::Http1),
+    ("http2", HttpProtocol::Http2),
+];
 
 /// Reads `x-dunlin.http`: one route or several, each as text or as a mapping.
 pub(super) fn routes(report: &mut Report, view: &View<'_>) -> Vec<HttpRoute> {
@@ -124,6 +131,7 @@ fn route(report: &mut Report, view: &View<'_>) -> HttpRoute {
                     cookie => cookie.to_owned(),
                 };
             }
+            "protocol" => route.protocol = report.choice(&field, PROTOCOLS),
             "compress" => route.compress = report.flag(&field).unwrap_or_default(),
             "certificate" => {
                 let source = report.filled(&field).unwrap_or_default();
@@ -227,6 +235,7 @@ pub(super) fn of_other_proxies(report: &mut Report, services: &mut [Read]) {
     let all = meaning(specs, &middlewares);
     for (read, said) in services.iter_mut().zip(all) {
         let Some(said) = said else {
+            app_protocol::apply(&mut read.service);
             let spec = &read.service.spec;
             if spec.traffic.http.is_empty() && !self::said(spec, &middlewares).routes.is_empty() {
                 let text = "VIRTUAL_HOST and Traefik's labels make no route for a process; name the host in `x-dunlin.http`";
@@ -294,6 +303,7 @@ impl Checked {
     /// Gives the service its routes, and returns the notes.
     fn apply(self, service: &mut ProjectService) -> Vec<String> {
         service.spec.traffic.http = self.routes;
+        app_protocol::apply(service);
         service.written.without_middlewares = self.lacks_middlewares.then(|| self.notes.clone());
         self.notes
     }

@@ -84,7 +84,9 @@ pub use docs::documentation;
 pub use dotenv::{read_variables, write_variables};
 pub use fault::{ComposeError, Position, Warning};
 pub use files::{Files, decoded_variables};
-pub use http::{borrow_middlewares, is_public_entry_point, lacks_middlewares, routes_of};
+pub use http::{
+    borrow_middlewares, follow_app_protocol, is_public_entry_point, lacks_middlewares, routes_of,
+};
 pub use items::is_named_like_secret;
 pub use load::{
     Asked, all_variables, find_file, find_files, find_files_in, load, load_for_names, load_from,
@@ -179,6 +181,8 @@ pub struct Written {
     /// Whether another service waits for this one to complete, which makes it a job.
     pub is_awaited: bool,
     pub container_name: Option<String>,
+    /// The `app_protocol` of TCP ports, by their targets.
+    pub app_protocols: BTreeMap<u16, String>,
     /// Entries of `links` as written.
     pub links: Vec<String>,
     /// The steps that run before the service starts.

@@ -1,5 +1,6 @@
 //! `ports` and `expose`.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
@@ -25,6 +26,7 @@ pub(super) struct PlacedPort {
     pub(super) spec: PortSpec,
     pub(super) at: Position,
     pub(super) path: String,
+    app_protocol: Option<String>,
 }
 
 pub(super) fn ports(
@@ -58,6 +60,18 @@ pub(super) fn ports(
         }
     }
     ports
+}
+
+pub(super) fn app_protocols(ports: &[PlacedPort]) -> BTreeMap<u16, String> {
+    let tcp = ports.iter().filter(|p| p.spec.protocol == Protocol::Tcp);
+    tcp.filter_map(|port| Some((port.spec.target, port.app_protocol.clone()?)))
+        .collect()
+}
+
+fn app_protocol(item: &View<'_>) -> Option<String> {
+    let fields = item.pairs();
+    let (_, field) = fields.iter().find(|(key, _)| *key == "app_protocol")?;
+    field.as_text().map(str::to_owned)
 }
 
 /// Returns the ports that can be forwarded, and reports the others.
@@ -98,6 +112,7 @@ fn add(report: &mut Report, ports: &mut Vec<PlacedPort>, item: &View<'_>, spec: 
         return;
     }
     if let Some(known) = ports.iter_mut().find(|p| inside(&p.spec) == inside(&spec)) {
+        known.app_protocol = app_protocol(item).or(known.app_protocol.take());
         if known.spec.published.is_none() && spec.published.is_some() {
             known.spec = spec;
             known.at = item.at();
@@ -117,6 +132,7 @@ fn add(report: &mut Report, ports: &mut Vec<PlacedPort>, item: &View<'_>, spec: 
             spec,
             at: item.at(),
             path: item.path.clone(),
+            app_protocol: app_protocol(item),
         });
     } else {
         // Reported for each item. The report drops duplicate faults.
@@ -160,6 +176,8 @@ fn long(report: &mut Report, view: &View<'_>) -> Option<PortSpec> {
             "host_ip" => spec.host_ip = report.parsed_given(&field, host_ip),
             "protocol" => spec.protocol = report.parsed(&field, protocol).unwrap_or_default(),
             "mode" => spec.publish_mode = report.choice(&field, MODES).unwrap_or_default(),
+            // It is no part of the specification; see `app_protocols`.
+            "app_protocol" => {}
             _ => report.unhandled(&field),
         }
     }

@@ -16,7 +16,7 @@ use super::environment::{environment, label_files};
 use super::fault::Position;
 use super::health::{health, own_health};
 use super::names::{self, Names};
-use super::ports::{PlacedPort, ports};
+use super::ports::{PlacedPort, app_protocols, ports};
 use super::read::View;
 use super::report::Report;
 use super::support::{LIVENESS, READINESS, SERVICE, SERVICE_DUNLIN};
@@ -419,6 +419,7 @@ impl<'n> Reader<'n> {
         self.variables(report, scope);
         let ports = ports(report, self.ports.as_ref(), self.expose.as_ref());
         self.spec.ports = ports.iter().map(|p| p.spec.clone()).collect();
+        self.written.app_protocols = app_protocols(&ports);
         http::declare_ports(&mut self.spec);
         self.spec.place_many_ports();
         self.runnable(report, key, view);

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_state::model::{HttpCondition, HttpRoute, HttpStep, MAX_HTTP_ROUTES};
+use dunlin_compose::follow_app_protocol;
+use dunlin_state::model::{HttpCondition, HttpProtocol, HttpRoute, HttpStep, MAX_HTTP_ROUTES};
 
 use crate::field::Field;
 use crate::items::certificate_name;
@@ -199,6 +200,7 @@ fn base(object: &Object<'_>, host: &str, certificates: &BTreeMap<String, String>
             .text()
             .unwrap_or_else(|| "INGRESSCOOKIE".to_owned())
     });
+    let is_grpc = nginx(object, "backend-protocol").str().starts_with("GRPC");
     HttpRoute {
         host: host.to_owned(),
         certificate: certificate
@@ -207,6 +209,7 @@ fn base(object: &Object<'_>, host: &str, certificates: &BTreeMap<String, String>
         plain: !https_only,
         https_only,
         sticky: sticky.unwrap_or_default(),
+        protocol: is_grpc.then_some(HttpProtocol::Http2),
         ..HttpRoute::default()
     }
 }
@@ -267,6 +270,23 @@ fn routes(object: &Object<'_>, field: &Field<'_>, mut base: HttpRoute) -> Vec<Ht
 }
 
 /// Gives the routes to every member of a Service.
+/// How the annotations of a Service, for GKE or Traefik, say that its port is spoken to.
+fn annotated_scheme<'a>(service: &Object<'a>, port: &str) -> &'a str {
+    let protocols = service
+        .annotation("cloud.google.com/app-protocols")
+        .or(service.annotation("service.alpha.kubernetes.io/app-protocols"));
+    let protocols = serde_json::from_str::<BTreeMap<String, String>>(protocols.str());
+    match protocols.unwrap_or_default().get(port).map(String::as_str) {
+        // GKE speaks HTTP/2 only with TLS.
+        Some("HTTP2") => "grpcs",
+        Some("HTTP") | None => {
+            let name = format!("{}service.serversscheme", traefik::PREFIX);
+            service.annotation(&name).str()
+        }
+        Some(_) => "https",
+    }
+}
+
 fn attach(
     backend: &Field<'_>,
     routes: &[HttpRoute],
@@ -312,24 +332,17 @@ fn attach(
             "check the name and the port, and deploy all files of the application together",
         );
     }
-    // GKE's way to say that a port speaks TLS.
-    let protocols = service.map_or("", |one| {
-        one.annotation("cloud.google.com/app-protocols")
-            .or(one.annotation("service.alpha.kubernetes.io/app-protocols"))
-            .str()
-    });
-    let scheme = format!("{}service.serversscheme", traefik::PREFIX);
-    let is_secure = service.is_some_and(|one| one.annotation(&scheme).str() == "https")
-        || serde_json::from_str::<BTreeMap<String, String>>(protocols).is_ok_and(|all| {
-            all.get(&label.unwrap_or_default())
-                .is_some_and(|protocol| protocol != "HTTP")
-        });
+    let label = label.unwrap_or_default();
+    let port = ports.iter().find(|port| port.get("name").str() == label);
+    let app_protocol = port.map_or("", |port| port.get("appProtocol").str());
+    let scheme = service.map_or("", |service| annotated_scheme(service, &label));
     for (target, member) in members {
         let known = &mut member.spec.traffic.http;
         let room = (MAX_HTTP_ROUTES + 1).saturating_sub(known.len());
         for mut route in routes.iter().take(room).cloned() {
             (route.port, route.endpoint) = (Some(target), name.to_owned());
-            route.steps.extend(is_secure.then_some(HttpStep::Secure));
+            follow_app_protocol(&mut route, scheme);
+            follow_app_protocol(&mut route, app_protocol);
             if let Err(fault) = route.check() {
                 return backend.refuse(fault, "");
             }

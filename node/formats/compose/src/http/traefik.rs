@@ -11,7 +11,9 @@ mod middleware;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
-use dunlin_state::model::{HttpCondition, HttpPatterns, HttpRoute, HttpStep, is_host};
+use dunlin_state::model::{
+    HttpCondition, HttpPatterns, HttpProtocol, HttpRoute, HttpStep, is_host,
+};
 
 use self::hosts::{names_of, of_template, whole_name};
 use self::limits::flag;
@@ -256,6 +258,7 @@ fn template(
     let mut template = HttpRoute {
         port: backend.port,
         sticky: backend.sticky,
+        protocol: backend.protocol,
         yields: true,
         ..HttpRoute::default()
     };
@@ -306,6 +309,7 @@ struct Backend {
     port: Option<u16>,
     sticky: String,
     secure: bool,
+    protocol: Option<HttpProtocol>,
 }
 
 fn backend(
@@ -332,7 +336,8 @@ fn backend(
             },
             "server.scheme" => match value.as_str() {
                 "https" => backend.secure = true,
-                "http" | "h2c" => {}
+                "h2c" => backend.protocol = Some(HttpProtocol::Http2),
+                "http" => {}
                 other => return Err(format!("its service uses the scheme '{other}'")),
             },
             "server.url" => return Err("its service is given as a URL".to_owned()),

@@ -35,7 +35,10 @@ pub const PORT: Section = Section {
             "`ingress`: every node answers; `host`: only the nodes with a replica",
         ),
         pass("name", ""),
-        pass("app_protocol", ""),
+        yes(
+            "app_protocol",
+            "how [HTTP routes](https.md#protocols) speak to the port: `h2c`, `grpc` or `https`",
+        ),
     ],
 };
 

@@ -43,6 +43,10 @@ pub const HTTP: Section = Section {
             "`https` if the service itself speaks HTTPS; its certificate is not verified",
         ),
         yes(
+            "protocol",
+            "`http1` or `http2`: the [version](https.md#protocols) in which the service gets all requests",
+        ),
+        yes(
             "certificate",
             "`acme`, `internal`, `off`, or a secret ([sources](../guides/https.md#certificates)); default: by the name",
         ),

@@ -2,7 +2,7 @@
 
 mod protection;
 
-use dunlin_state::model::{HttpCondition, HttpRoute, HttpStep, ServiceSpec};
+use dunlin_state::model::{HttpCondition, HttpProtocol, HttpRoute, HttpStep, ServiceSpec};
 
 use super::super::http::{borrow_middlewares, lacks_middlewares};
 use super::{bad, good};
@@ -349,6 +349,51 @@ fn a_route_says_how_its_service_is_asked() {
         "services:\n  web:\n    image: nginx\n    x-dunlin: {http: {host: a.org, auth: authelia}}\n",
     );
     assert!(faults.contains("not a service address"), "{faults}");
+}
+
+#[test]
+fn a_route_gets_the_protocol_that_its_file_states() {
+    let two = Some(HttpProtocol::Http2);
+    let router = "traefik.http.routers.web.rule: 'Host(`a.org`)'";
+    let scheme = "traefik.http.services.web.loadbalancer.server.scheme";
+    let port = |name: &str| format!("ports: [{{target: 80, app_protocol: {name}}}, '81']");
+    let own = |more: &str| format!("x-dunlin: {{http: {{host: a.org, {more}}}}}");
+    for (lines, protocol, is_secure) in [
+        (vec![own("protocol: http2")], two, false),
+        (vec![own("protocol: http2, scheme: https")], two, true),
+        (
+            vec![format!("labels: {{{router}, {scheme}: h2c}}")],
+            two,
+            false,
+        ),
+        (
+            vec![format!("labels: {{{router}, {scheme}: http}}")],
+            None,
+            false,
+        ),
+        (
+            vec![format!("labels: {{{router}}}"), port("h2c")],
+            two,
+            false,
+        ),
+        (vec![own(""), port("grpc")], two, false),
+        (vec![own(""), port("https")], None, true),
+        (vec![own(""), port("http")], None, false),
+        (vec![own("port: 81"), port("h2c")], None, false),
+        (
+            vec![own("protocol: http1"), port("h2c")],
+            Some(HttpProtocol::Http1),
+            false,
+        ),
+    ] {
+        let (routes, _) = routes(&format!("    {}\n", lines.join("\n    ")));
+        assert_eq!(routes[0].protocol, protocol, "{lines:?}");
+        assert_eq!(
+            routes[0].steps == [HttpStep::Secure],
+            is_secure,
+            "{lines:?}"
+        );
+    }
 }
 
 #[test]

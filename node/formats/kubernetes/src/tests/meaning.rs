@@ -181,3 +181,30 @@ fn old_pod_that_does_not_wait_for_min_ready_seconds_gets_a_warning() {
     assert!(!warns("Deployment", "minReadySeconds: 0,"));
     assert!(!warns("StatefulSet", "minReadySeconds: 5,"));
 }
+
+#[test]
+fn an_ingress_speaks_the_protocol_of_its_port() {
+    use dunlin_state::model::{HttpProtocol, HttpStep};
+
+    let two = Some(HttpProtocol::Http2);
+    let traefik = "traefik.ingress.kubernetes.io/service.serversscheme: h2c";
+    let nginx = "nginx.ingress.kubernetes.io/backend-protocol: GRPCS";
+    for (port, of_service, of_ingress, protocol, is_secure) in [
+        ("appProtocol: kubernetes.io/h2c", "", "", two, false),
+        ("appProtocol: https", "", "", None, true),
+        ("appProtocol: http", "", "", None, false),
+        ("", traefik, "", two, false),
+        ("appProtocol: https", "", nginx, two, true),
+    ] {
+        let text = format!(
+            "{}---\n{{apiVersion: v1, kind: Service, metadata: {{name: s, annotations: {{{of_service}}}}}, \
+             spec: {{selector: {{app: p}}, ports: [{{name: a, port: 7}}, {{name: b, port: 8, {port}}}]}}}}\n\
+             ---\n{{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {{name: i, annotations: {{{of_ingress}}}}}, \
+             spec: {{defaultBackend: {{service: {{name: s, port: {{number: 8}}}}}}}}}}\n",
+            pod("containers: [{name: a, image: a}]")
+        );
+        let route = spec(&text, "p").traffic.http.remove(0);
+        assert_eq!(route.protocol, protocol, "{text}");
+        assert_eq!(route.steps == [HttpStep::Secure], is_secure, "{text}");
+    }
+}
