@@ -16,6 +16,10 @@ enum Rule {
     Replace,
     /// A list of `KEY=VALUE`, or a mapping.
     Assignments,
+    /// A list, or a string that stands for a list of one.
+    Entries,
+    /// Like `Entries`. A file that is named again keeps its place, which decides whose variables win.
+    Files,
     /// A list of names, or a mapping from names to settings.
     Named,
     /// A string, or a mapping that holds the string under this key.
@@ -36,8 +40,13 @@ fn rule(path: &[Rc<str>]) -> Option<Rule> {
         [
             "services",
             _,
-            "annotations" | "dns" | "dns_opt" | "dns_search" | "env_file" | "environment"
-            | "extra_hosts" | "label_file" | "labels" | "sysctls" | "tmpfs",
+            "dns" | "dns_opt" | "dns_search" | "label_file" | "tmpfs",
+        ] => Some(Rule::Entries),
+        ["services", _, "env_file"] => Some(Rule::Files),
+        [
+            "services",
+            _,
+            "annotations" | "environment" | "extra_hosts" | "labels" | "sysctls",
         ]
         | ["services", _, "build", "args" | "labels"]
         | ["services", _, "deploy", "labels"]
@@ -60,6 +69,7 @@ pub(super) fn merged(
     let (base, over) = match rule {
         Some(Rule::Replace) => return Some(Rc::clone(over)),
         Some(Rule::Assignments) if is_map(base) != is_map(over) => (listed(base), listed(over)),
+        Some(Rule::Entries | Rule::Files) => (listed(base), listed(over)),
         Some(Rule::Named) => (named(base), named(over)),
         Some(Rule::Short(key)) => (long(base, key), long(over, key)),
         Some(Rule::Driver) if !has_same_driver(base, over) => return Some(Rc::clone(over)),
@@ -70,6 +80,9 @@ pub(super) fn merged(
         (Value::Map(earlier), Value::Map(later)) => {
             let pairs = pairs(earlier, later, path, report)?;
             Some(rebuilt(&base, Value::Map(pairs)))
+        }
+        (Value::List(earlier), Value::List(later)) if rule == Some(Rule::Files) => {
+            Some(rebuilt(&base, Value::List(files(earlier, later))))
         }
         (Value::List(earlier), Value::List(later)) => {
             let items = earlier.iter().chain(later).cloned().collect();
@@ -109,6 +122,28 @@ fn pairs(
     Some(pairs)
 }
 
+fn files(earlier: &[Rc<Node>], later: &[Rc<Node>]) -> Vec<Rc<Node>> {
+    let path = |item: &Node| {
+        let long = super::get(item, "path").map(|pair| &*pair.value);
+        match &long.unwrap_or(item).value {
+            Value::Text(path) => Some(path.trim_start_matches("./").to_owned()),
+            Value::Null | Value::Faulty | Value::List(_) | Value::Map(_) => None,
+        }
+    };
+    let mut files = earlier.to_vec();
+    for item in later {
+        let named = path(item);
+        match files
+            .iter_mut()
+            .find(|known| named.is_some() && path(known) == named)
+        {
+            Some(known) => *known = Rc::clone(item),
+            None => files.push(Rc::clone(item)),
+        }
+    }
+    files
+}
+
 fn rebuilt(base: &Node, value: Value) -> Rc<Node> {
     Rc::new(Node::new(base.at, value).tagged(base.tag))
 }
@@ -121,7 +156,7 @@ fn text(at: &Pair, text: String) -> Rc<Node> {
     Rc::new(Node::new(at.at, Value::Text(text)))
 }
 
-/// Assignments as a list of `KEY=VALUE`.
+/// Assignments as a list of `KEY=VALUE`, and a string as a list of one.
 fn listed(node: &Rc<Node>) -> Rc<Node> {
     let items = match &node.value {
         Value::Map(pairs) => pairs
@@ -144,7 +179,7 @@ fn listed(node: &Rc<Node>) -> Rc<Node> {
         Value::Text(_) => vec![Rc::clone(node)],
         Value::List(_) | Value::Null | Value::Faulty => return Rc::clone(node),
     };
-    Rc::new(Node::new(node.at, Value::List(items)))
+    Rc::new(Node::new(node.at, Value::List(items)).tagged(node.tag))
 }
 
 /// Converts a list of names to a mapping with null values.

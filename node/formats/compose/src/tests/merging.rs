@@ -140,6 +140,51 @@ fn faults_name_the_file_that_they_are_in() {
     );
 }
 
+/// The results are those of `docker compose config`.
+#[test]
+fn a_single_string_is_merged_like_a_list() {
+    let forms: [fn(&str) -> String; 2] = [str::to_owned, |entry| format!("[{entry}]")];
+    for (earlier, later) in forms.iter().flat_map(|one| forms.map(|other| (one, other))) {
+        let file = |form: &dyn Fn(&str) -> String, name: &str, server: &str| {
+            format!(
+                "services: {{web: {{image: a, dns: {}, dns_search: {}, tmpfs: {}, env_file: {}}}}}",
+                form(server),
+                form(&format!("{name}.org")),
+                form(&format!("/{name}")),
+                form(&format!("{name}.env")),
+            )
+        };
+        let over = file(&later, "b", "192.0.2.2");
+        let files = [
+            ("/srv/shop/override.yaml", over.as_str()),
+            ("/srv/shop/a.env", "A=1\nC=1"),
+            ("/srv/shop/b.env", "B=2\nC=2"),
+        ];
+        let project = good(&file(earlier, "a", "192.0.2.1"), &files);
+        let web = spec(&project, "web");
+        let options = web.container.as_ref().unwrap();
+        assert_eq!(options.dns, ["192.0.2.1", "192.0.2.2"], "{over}");
+        assert_eq!(options.dns_search, ["a.org", "b.org"]);
+        assert_eq!(options.tmpfs, ["/a", "/b"]);
+        let expected = variables(&[("A", "1"), ("B", "2"), ("C", "2")]);
+        assert_eq!(web.environment, expected);
+    }
+}
+
+#[test]
+fn an_env_file_that_is_named_again_keeps_its_place() {
+    let files = [
+        (
+            "/srv/shop/override.yaml",
+            "services: {web: {env_file: a.env}}",
+        ),
+        ("/srv/shop/a.env", "A=1"),
+        ("/srv/shop/b.env", "A=2"),
+    ];
+    let text = "services: {web: {image: a, env_file: [{path: a.env}, b.env]}}";
+    assert_eq!(spec(&good(text, &files), "web").environment["A"], "2");
+}
+
 #[test]
 fn a_service_may_begin_as_a_copy_of_another() {
     let text = "
