@@ -1,16 +1,18 @@
 //! Admits one connection, assigns it to a replica, and relays it.
 
 use std::collections::BTreeSet;
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use dunlin_clients::{Handshake, Peer, SessionSocket};
 use dunlin_model::{Protocol, Slot};
 use thiserror::Error;
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncWriteExt as _, Interest};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 use tracing::debug;
@@ -93,6 +95,7 @@ async fn to_replica(
     (pool, only): (&Arc<Pool>, Option<Slot>),
     shared: &Shared,
 ) {
+    let was_down = pool.is_down();
     // In a block of its own, so that the relay reuses its memory.
     let found = {
         let found = pin!(connect(shared, (pool, only), peer.from, peer.to));
@@ -108,6 +111,11 @@ async fn to_replica(
             return client.reset();
         }
     };
+    // A client that has only finished sending looks the same, so this is limited to services that would have refused it.
+    if was_down && Box::pin(has_closed(client)).await {
+        add(&pool.counters.unserved, 1);
+        return client.reset();
+    }
     let (_link, hold, mut server) = match path {
         Path::Tcp(stream) => (None, None, Wire::Tcp(stream)),
         Path::NodeLink(link, wire) => (Some(link), None, wire),
@@ -151,6 +159,15 @@ async fn to_replica(
         }
         End::Cut => add(&counters.cut, 1),
     }
+}
+
+async fn has_closed(client: &Wire) -> bool {
+    let Wire::Tcp(stream) = client else {
+        return false;
+    };
+    let mut ready = pin!(stream.ready(Interest::READABLE));
+    let ready = poll_fn(|cx| Poll::Ready(ready.as_mut().poll(cx))).await;
+    matches!(ready, Poll::Ready(Ok(ready)) if ready.is_read_closed())
 }
 
 /// Tries replicas in turn until one accepts the connection. The caller must set the timeout, and [`relay`] a TCP

@@ -291,6 +291,12 @@ impl Pool {
         self.lock().balancer.has_targets()
     }
 
+    /// Whether the service has no ready replica, and none is on its way.
+    pub(crate) fn is_down(&self) -> bool {
+        let inner = self.lock();
+        !inner.wakes && !inner.coming && !inner.balancer.has_targets()
+    }
+
     /// One target of each ready replica that has none among `tried`.
     pub(crate) fn others(&self, tried: &BTreeSet<Target>) -> Vec<Target> {
         let views: Vec<TargetView> = self.lock().balancer.views(self.now()).collect();

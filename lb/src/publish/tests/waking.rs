@@ -94,3 +94,41 @@ async fn a_connection_waits_for_longer_where_a_replica_is_on_its_way() {
     stop.cancel();
     task.await.unwrap().unwrap();
 }
+
+#[tokio::test]
+async fn a_client_that_has_left_a_stopped_service_does_not_reach_it_when_it_starts() {
+    let port = port(free_port().await);
+    let address = SocketAddr::new(LOCAL, port.published.unwrap());
+    let listener = TcpListener::bind((LOCAL, 0)).await.unwrap();
+    let started = table(&[("web", port, listener.local_addr().unwrap())]);
+    let mut stopped = RouteTable::clone(&started);
+    for route in stopped.services.values_mut() {
+        route.backends.clear();
+    }
+    let (routes, receiver) = watch::channel(Arc::new(stopped));
+    let (sender, mut events) = mpsc::channel(100);
+    let publisher = Publisher::new(LOCAL, move |event| sender.try_send(event).unwrap());
+    let views = publisher.views();
+    let stop = CancellationToken::new();
+    let task = tokio::spawn(publisher.run(receiver, stop.clone()));
+    events.recv().await.unwrap();
+    let mut clients = Vec::new();
+    for text in ["gone", "here"] {
+        let mut client = TcpStream::connect(address).await.unwrap();
+        client.write_all(text.as_bytes()).await.unwrap();
+        clients.extend((text == "here").then_some(client));
+    }
+    while views.ports(None).iter().all(|port| port.pending < 2) {
+        tokio::task::yield_now().await;
+    }
+    routes.send_replace(Arc::new(RouteTable::clone(&started)));
+    let mut received = Vec::new();
+    for _each in 0..2 {
+        let (stream, _) = listener.accept().await.unwrap();
+        let _reset = stream.take(4).read_to_end(&mut received).await;
+    }
+    assert_eq!(received, b"here");
+    drop(clients);
+    stop.cancel();
+    task.await.unwrap().unwrap();
+}
