@@ -80,6 +80,17 @@ pub(super) async fn report(
                             .note(format!("{}{warning}", label(request, known)))?;
                     }
                 }
+                // A stopped orphan has given the route away.
+                None if service.stopped => {}
+                None if let Some(owner) = owner(&shown, service, route) => {
+                    let text = format!(
+                        "{name} does not answer at {}{}: its requests go to {}",
+                        route.host,
+                        route.path,
+                        context.display(&owner.service)
+                    );
+                    context.out.note(text)?;
+                }
                 None if route.yields => {
                     let host = &route.host;
                     let text = format!(
@@ -96,6 +107,20 @@ pub(super) async fn report(
         .hosts
         .iter()
         .any(|route| has_bad_secret(request, route)))
+}
+
+/// The route of another service of the namespace that gets the requests of a route which the proxy does not list.
+fn owner<'a>(
+    shown: &'a HttpProxyStatus,
+    service: &DeployService,
+    route: &HttpRoute,
+) -> Option<&'a HttpProxyRoute> {
+    let mut covering = (shown.hosts.iter())
+        .filter(|known| known.host == route.host && route.path.starts_with(&known.path));
+    let is_listed =
+        (covering.clone()).any(|known| is_of(known, service) && known.path == route.path);
+    let owner = covering.find(|known| !is_of(known, service))?;
+    (!is_listed && owner.service.namespace() == service.service.namespace()).then_some(owner)
 }
 
 fn report_closed_ports(shown: &HttpProxyStatus, context: &mut Context) -> Result<(), Failure> {
@@ -231,7 +256,12 @@ async fn routes(request: &DeployRequest, context: &Context) -> Option<RouteList>
             looks < LOOKS && is_deployed && is_pending
                 || looks < SECRET_LOOKS && has_bad_secret(request, route)
         });
-        if !waits {
+        let is_handing_over = |one: &DeployService| {
+            let mut routes = one.spec.traffic.http.iter();
+            let shown = list.http_proxy.as_ref().filter(|_| !one.stopped);
+            shown.is_some_and(|shown| routes.any(|route| owner(shown, one, route).is_some()))
+        };
+        if !(waits || looks < LOOKS && request.services.iter().any(is_handing_over)) {
             return Some(list);
         }
         looks += 1;

@@ -38,9 +38,11 @@ pub(super) async fn deployed(
     }
     // After a failure, a renamed service stays and starts again.
     let is_renamed = request.services.iter().any(|one| one.stopped);
-    let removed = match is_renamed && !matches!(exit, Ok(Exit::Ok)) {
-        true => Exit::Ok,
-        false => orphans(project, &args.wait, context).await?,
+    let is_ok = matches!(exit, Ok(Exit::Ok));
+    let removed = if !is_ok && (is_renamed || has_orphans(project, context).await) {
+        Exit::Ok
+    } else {
+        orphans(project, &args.wait, context).await?
     };
     if matches!(exit, Ok(Exit::Failed)) {
         new_secrets(project, context)?;
@@ -83,6 +85,15 @@ pub(super) async fn halted(
         true if exit == Exit::Failed => Err(Failure::Ended(text)),
         _ => Ok(context.out.note(text).map(|()| exit)?),
     }
+}
+
+/// An orphan stays for as long as it serves the routes of a successor that does not work.
+async fn has_orphans(project: &DeployedProject, context: &Context) -> bool {
+    let query = dunlin_api::ServiceQuery::within(Some(&project.namespace));
+    let known = context.client.services(&query).await.unwrap_or_default();
+    known
+        .iter()
+        .any(|one| project.orphans.contains(&one.service))
 }
 
 async fn orphans(

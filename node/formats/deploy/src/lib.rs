@@ -59,7 +59,9 @@ pub use manifests::secrets::{adds_keys, without_new_keys};
 pub use manifests::stored::Holdings;
 pub use once::one_off;
 pub use options::{Kind, Options, Pull};
-pub use orphans::not_replaced;
+pub use orphans::{
+    hidden_routes, not_replaced, offer_entrances, release_entrances, taken_entrances,
+};
 pub use parts::ProjectParts;
 pub use refusal::{Choice, Refusal, Setting};
 pub use stopping::{StopStage, stop_limit, stop_order};

@@ -2,24 +2,28 @@
 //!
 //! A deploy reports orphans, and removes them on request. A renamed service is one orphan and one new service. The
 //! orphan first gives up the published ports and data that the new service needs, so two databases never run on one
-//! volume.
+//! volume. Its HTTP routes and aliases follow without a stop ([`entrances`]).
 
+mod entrances;
 mod inherit;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::{DeployService, KnownProject, Snapshot, VolumeInheritance};
 use dunlin_compose::Project;
 use dunlin_state::model::both_write;
 use dunlin_state::model::{PortSpec, ServiceKey, ServiceSpec, VolumeMount};
 
+pub use self::entrances::{hidden_routes, offer_entrances, release_entrances, taken_entrances};
+
 /// Deployed services that the Compose file no longer contains.
 #[derive(Debug, Default)]
 pub(crate) struct Orphans {
     pub(crate) services: Vec<ServiceKey>,
     leaving: Vec<Leaving>,
+    specs: BTreeMap<ServiceKey, ServiceSpec>,
 }
 
 /// An orphan that hands its ports or data over to a new service.
@@ -61,6 +65,7 @@ pub(crate) fn find(project: &Project, snapshot: &Snapshot, removes: bool) -> Orp
         let leaving = leave(&orphan.service, orphan.spec.clone(), runs, new);
         orphans.leaving.extend(leaving);
         orphans.services.push(orphan.service.clone());
+        (orphans.specs).insert(orphan.service.clone(), orphan.spec.clone());
     }
     orphans
 }
@@ -207,6 +212,7 @@ impl Orphans {
                 leaving.why
             ));
         }
+        self.report_entrances(project, removes, notes);
         let is_stopped = |key: &ServiceKey| self.leaving.iter().any(|l| l.key == *key);
         let others = self.services.iter().filter(|key| !is_stopped(key));
         let others: Vec<String> = others.map(|key| format!("'{}'", key.name())).collect();
@@ -228,6 +234,36 @@ impl Orphans {
                 notes.push(format!(
                     "warning: the name '{name}' leads to the former service, not to '{}', until `--remove-orphans` removes it",
                     heir.key.name()
+                ));
+            }
+        }
+    }
+
+    fn report_entrances(&self, project: &Project, removes: bool, notes: &mut Vec<String>) {
+        for (key, spec) in &self.specs {
+            let name = key.name();
+            let mut has_successor = false;
+            for successor in &project.services {
+                let taken = taken_entrances(spec, &successor.spec);
+                if !taken.is_empty() {
+                    has_successor = true;
+                    notes.push(format!(
+                        "'{name}' is not in the file any more: '{}' takes over {}",
+                        successor.key.name(),
+                        taken.join(", ")
+                    ));
+                }
+            }
+            // Its successor may lack the login that such a route has, so it does not get the requests unasked.
+            let kept = spec.traffic.http.iter().filter(|route| {
+                let mut services = project.services.iter();
+                !services.any(|one| entrances::has_route(&one.spec, route))
+            });
+            let kept: Vec<String> = kept.map(entrances::shown).collect();
+            if has_successor && !removes && !kept.is_empty() {
+                notes.push(format!(
+                    "warning: '{name}' is not in the file any more, but still gets the requests for {}, until `--remove-orphans` removes it",
+                    kept.join(", ")
                 ));
             }
         }

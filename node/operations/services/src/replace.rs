@@ -1,5 +1,6 @@
 //! Performs a decided deploy. Every front ends here: the command line, archives, the panel, restarts.
 
+pub(crate) mod entrances;
 mod renames;
 mod steps;
 
@@ -34,6 +35,8 @@ pub(crate) struct ReplaceRequest {
     pub(crate) copies: Vec<VolumeInheritance>,
     /// Services to remove once the deployed ones are up to date, or after 20 s.
     pub(crate) orphans: Vec<ServiceKey>,
+    /// All services that have left the file. They give up the routes and aliases that the deployed ones claim.
+    pub(crate) former: Vec<ServiceKey>,
     /// Remove the orphans without waiting.
     pub(crate) at_once: bool,
     /// The longest wait for replicas to stop; by default their `stop_grace_period` and 20 s.
@@ -113,6 +116,7 @@ async fn attempt(
     };
     context.operations.supersede(&running(request));
     let away = away_notes(context, &request.stops).await?;
+    let hidden = hidden_routes(context, keys.clone()).await?;
     let copied =
         |VolumeInheritance { from, to, node }: &_| format!("copied {from} to {to} on {node}");
     let report = DeployReport {
@@ -125,9 +129,20 @@ async fn attempt(
             .chain(notes.clone())
             .chain(warnings)
             .chain(away)
+            .chain(hidden)
             .collect(),
     };
     Ok((report, rest))
+}
+
+async fn hidden_routes(context: &Services, deployed: Vec<ServiceKey>) -> Answer<Vec<String>> {
+    let desired = context.engine.ask(|engine| engine.desired().clone());
+    let desired = desired.await?;
+    let namespaces: BTreeSet<&str> = deployed.iter().map(ServiceKey::namespace).collect();
+    let services = desired.services.iter();
+    let near = services.filter(|(key, _)| namespaces.contains(key.namespace()));
+    let specs = near.map(|(key, known)| (key, &*known.spec));
+    Ok(dunlin_deploy::hidden_routes(specs, &deployed))
 }
 
 /// Refuses the deploy before any of its steps, or takes its volumes over from engines. Returns notes for the user.

@@ -54,7 +54,9 @@ pub(super) async fn plan(
         revision: planned.revision.clone(),
     });
     let mut changes = plan.services.iter().map(|planned| planned.change);
-    let is_changed = changes.any(|change| change != PlannedChange::Unchanged);
+    let deployment = &decided.deployment;
+    let is_changed = changes.any(|change| change != PlannedChange::Unchanged)
+        || !replace::entrances::find(&desired, &deployment.request, &deployment.orphans).is_empty();
     let services = services.collect();
     let mut answer = answer(decided, services);
     answer.changed |= is_changed;
@@ -74,6 +76,7 @@ pub(super) async fn write(
     let deployment = &decided.deployment;
     let request = ReplaceRequest {
         stops: deployment.stops.clone(),
+        former: deployment.orphans.clone(),
         orphans: Vec::from_iter(
             deployment
                 .orphans
@@ -136,13 +139,8 @@ async fn services(
     context: &Services,
     request: &ReplaceRequest,
 ) -> Result<Vec<Option<impl PartialEq + use<>>>, Failure> {
-    let keys = Vec::from_iter(
-        request
-            .deploy
-            .services
-            .iter()
-            .map(|one| one.service.clone()),
-    );
+    let deployed = request.deploy.services.iter().map(|one| &one.service);
+    let keys: Vec<ServiceKey> = deployed.chain(&request.former).cloned().collect();
     let known = context.engine.ask(move |engine| {
         keys.iter()
             .map(|key| engine.desired().services.get(key).cloned())

@@ -91,7 +91,7 @@ pub(super) fn look(
     (progress.iter().all(|one| one.settled), conditions.collect())
 }
 
-fn judge(engine: &Engine, key: &ServiceKey) -> Condition {
+pub(super) fn judge(engine: &Engine, key: &ServiceKey) -> Condition {
     let operations = engine
         .reachable()
         .flat_map(|register| &register.report.operations);

@@ -1,10 +1,12 @@
 //! The steps of a deploy that replaces services: it stops them, copies their data, writes their successors, and removes
-//! the orphans once those work. Otherwise the old services start again.
+//! the orphans or their routes once those work. Otherwise the old services start again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dunlin_api::{Empty, ErrorBody, ErrorCode, TeardownRequest, VolumeInheritance, VolumeTarget};
+use dunlin_api::{
+    Cause, Empty, ErrorBody, ErrorCode, TeardownRequest, VolumeInheritance, VolumeTarget,
+};
 use dunlin_base::handle::{Assumed, Unanswered};
 use dunlin_base::operations::{Absence, Entry, Hold, POLL, Procedure, Recorded, Resumed, names};
 use dunlin_base::{Answer, Call, Caller, Failure};
@@ -12,11 +14,12 @@ use dunlin_core::engine::Engine;
 use dunlin_data::operations::volumes;
 use dunlin_deploy::{mark, not_replaced};
 use dunlin_state::desired::Command;
-use dunlin_state::model::{ServiceKey, UnfinishedOperation, VolumeId};
+use dunlin_state::model::{RiskKind, ServiceKey, UnfinishedOperation, VolumeId};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::ReplaceRequest;
+use super::entrances::{self, Succession};
 use super::renames::{self, Condition, Rename};
 use super::run;
 use crate::teardown::{self, Teardown, set_running, stages, still_runs};
@@ -48,6 +51,9 @@ pub(crate) struct Replacement {
     deployed: BTreeMap<ServiceKey, String>,
     #[serde(default)]
     renames: Vec<Rename>,
+    /// Those whose successor does not work yet.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    successions: Vec<Succession>,
     #[serde(default)]
     orphans: TeardownRequest,
     #[serde(default)]
@@ -67,6 +73,7 @@ struct Live {
     failing_since: BTreeMap<ServiceKey, Instant>,
     /// Why the old services run again.
     failure: Option<String>,
+    notes: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -118,7 +125,8 @@ impl Recorded for Replacement {
     fn hold(&self) -> Hold {
         match self.phase {
             Phase::Written | Phase::Watching | Phase::Removing => {
-                Hold::Yielding([self.stopped(), self.orphans.services.clone()].concat())
+                let former = self.successions.iter().map(|one| one.old.clone()).collect();
+                Hold::Yielding([self.stopped(), self.orphans.services.clone(), former].concat())
             }
             _ => Hold::Exclusive(self.stopped()),
         }
@@ -179,7 +187,7 @@ impl Procedure for Replacement {
                 (self.removal, self.phase) =
                     (self.plan_removal(context, caller).await?, Phase::Watching)
             }
-            Step::Watch => self.watch(context).await?,
+            Step::Watch => self.watch(context, caller).await?,
             Step::Remove(step) => {
                 if let Some(removal) = &mut self.removal {
                     removal.perform(context, caller, step).await?;
@@ -241,7 +249,8 @@ impl Replacement {
         // A deploy from git rolls the whole project back if one of its services fails.
         renames.retain(|_| !caller.consent.is_unattended);
         let prepares = !request.stops.is_empty() || !request.copies.is_empty();
-        if !prepares && request.orphans.is_empty() && renames.is_empty() {
+        let successions = entrances::find(&desired, &request.deploy, &request.former);
+        if !prepares && request.orphans.is_empty() && renames.is_empty() && successions.is_empty() {
             return Ok(None);
         }
         if let Some(service) = Assumed::by(&request.deploy).broken_by(&desired) {
@@ -266,6 +275,7 @@ impl Replacement {
                 .map(|one| (one.service.clone(), mark(&one.spec)))
                 .collect(),
             renames,
+            successions,
             orphans: TeardownRequest {
                 services: request.orphans.clone(),
                 remove: true,
@@ -293,7 +303,7 @@ impl Replacement {
             .run_until(self, context, caller, |work| work.phase == Phase::Watching)
             .await?;
         self.live.units = Vec::new();
-        Ok(self.live.has_changed)
+        Ok(self.live.has_changed || !self.successions.is_empty())
     }
 
     /// Performs the other steps. If a renamed service is slow to start, they go on without the caller, who gets notes.
@@ -317,7 +327,7 @@ impl Replacement {
                 .values()
                 .any(|since| since.elapsed() < 2 * renames::STUCK);
             work.phase == Phase::Watching
-                && !work.renames.is_empty()
+                && !(work.renames.is_empty() && work.successions.is_empty())
                 && !is_failing
                 && Instant::now() >= until
         };
@@ -329,7 +339,7 @@ impl Replacement {
             ));
         }
         if self.phase != Phase::Watching {
-            return Ok(Vec::new());
+            return Ok(self.live.notes);
         }
         let note = |one: &Rename| {
             format!(
@@ -338,11 +348,10 @@ impl Replacement {
                 names(&one.successors)
             )
         };
-        let (notes, shared, caller) = (
-            self.renames.iter().map(note).collect(),
-            context.clone(),
-            caller.clone(),
-        );
+        let notes = self.renames.iter().map(note);
+        let notes = notes.chain(self.waiting_notes()).collect();
+        let shared = context.clone();
+        let caller = caller.clone();
         context.tasks.detach(Box::pin(async move {
             let title = self.summary().unwrap_or_default().title;
             if let Err(Failure(error)) = entry.run(&mut self, &shared, &caller).await {
@@ -350,6 +359,13 @@ impl Replacement {
             }
         }));
         Ok(notes)
+    }
+
+    fn waiting_notes(&self) -> impl Iterator<Item = String> {
+        let stopped = self.stopped();
+        let serving = self.successions.iter();
+        let serving = serving.filter(move |one| !stopped.contains(&one.old));
+        serving.map(|one| format!("{} serves on until {} is ready", one.old, one.new))
     }
 
     /// The services that the deploy stops in favour of others.
@@ -398,14 +414,11 @@ impl Replacement {
         if let Some(service) = self.stops.iter().find(is_started) {
             return Err(Unanswered::Outdated(service.clone()).into());
         }
+        let request = &self.live.request.deploy;
+        let mut units = self.live.units.clone();
+        units.extend(entrances::offers(&self.successions, &desired, request));
         // Stopping a service does not change its revision, so the precondition still holds.
-        changes::write(
-            context,
-            caller,
-            &self.live.units,
-            Assumed::by(&self.live.request.deploy),
-        )
-        .await
+        changes::write(context, caller, &units, Assumed::by(request)).await
     }
 
     async fn plan_removal(&self, context: &Services, caller: &Caller) -> Answer<Option<Teardown>> {
@@ -420,7 +433,7 @@ impl Replacement {
 
     /// Until the deployed services are up to date, they may still depend on the orphans; afterwards they may need the
     /// orphans' capacity.
-    async fn watch(&mut self, context: &Services) -> Answer<()> {
+    async fn watch(&mut self, context: &Services, caller: &Caller) -> Answer<()> {
         let waited = self
             .live
             .watched_since
@@ -480,11 +493,44 @@ impl Replacement {
                 return Ok(());
             }
         }
-        match is_over {
-            true => self.phase = Phase::Removing,
-            false => sleep(2 * POLL).await,
+        // Until then the successors may be withdrawn, and the old services need their routes.
+        if is_over && self.release(context, caller, is_late).await? {
+            self.phase = Phase::Removing;
+        } else {
+            sleep(2 * POLL).await;
         }
         Ok(())
+    }
+
+    /// Takes routes and aliases from the orphans whose successors work. Returns whether none is left to wait for.
+    async fn release(
+        &mut self,
+        context: &Services,
+        caller: &Caller,
+        is_late: bool,
+    ) -> Answer<bool> {
+        if self.successions.is_empty() {
+            return Ok(true);
+        }
+        let all = self.successions.clone();
+        let judged = context
+            .engine
+            .ask(move |engine| entrances::judge(engine, all));
+        let judged = judged.await?;
+        // An orphan that keeps some routes has not lost the protection of the others.
+        let caller = &caller.accepting(RiskKind::OpenRoute.name(), false);
+        match changes::write(context, caller, &judged.releases, judged.assumed).await {
+            Err(Failure(error)) if error.cause == Some(Cause::Outdated) => return Ok(false),
+            written => written?,
+        };
+        self.successions = judged.waiting;
+        if is_late || judged.has_lost_successor {
+            // The orphans stay, since they may be all that serves.
+            self.removal
+                .take_if(|_| judged.has_lost_successor || !self.successions.is_empty());
+            self.live.notes = self.waiting_notes().collect();
+        }
+        Ok(is_late || self.successions.is_empty())
     }
 
     async fn withdraw(&self, context: &Services, caller: &Caller) -> Answer<()> {
