@@ -111,8 +111,9 @@ class Compose(Side):
 
     def command(self, step: Step) -> list[str]:
         words = step.arguments()
-        # Dunlin's `up` always builds a service that has only `build:`, unless it is told not to.
-        if step.kind == "up" and step.project.has("build") and not {"--build", "--no-build"} & set(words):
+        # Unless it is told not to, Dunlin's `up` builds each image that it cannot pull.
+        can_pull = step.project.repository("build and image") in self.scenario.published and "never" not in words
+        if step.kind == "up" and not can_pull and not {"--build", "--no-build"} & set(words):
             words.insert(words.index("up") + 1, "--build")
         return [self.program, *words]
 
