@@ -4,6 +4,7 @@ use std::hash::{BuildHasher as _, RandomState};
 
 use dunlin_api::{Exit, KnownService, OneOff};
 use dunlin_compose::{Project, ProjectService};
+use dunlin_deploy::builds::BuildWhen;
 use dunlin_deploy::{Kind, Options};
 use dunlin_state::model::ServiceKey;
 
@@ -209,6 +210,7 @@ async fn as_written(
         // Scripts start several runs in one millisecond.
         number: RandomState::new().hash_one(()),
         pull: args.pull.when(),
+        build: args.build.then_some(BuildWhen::Always),
         ..Options::default()
     };
     // Faults of the file are found before a dependency starts.

@@ -57,7 +57,13 @@ pub(super) async fn of_written(
         .filter(|known| keys.contains(&known.service) && !is_deployed(&known.service));
     let mut steps: Vec<Words> = start(stay).into_iter().collect();
     if !deployed.is_empty() {
-        let mut line = words(["deploy", "--no-deps"], &of_file(&written.file.options));
+        let build = if args.build {
+            "--build"
+        } else {
+            "--build-missing"
+        };
+        let file = of_file(&written.file.options);
+        let mut line = words(["deploy", "--no-deps", build], &file);
         line.extend(
             deployed
                 .iter()
