@@ -89,7 +89,7 @@ pub(super) async fn halted(
 
 /// An orphan stays for as long as it serves the routes of a successor that does not work.
 async fn has_orphans(project: &DeployedProject, context: &Context) -> bool {
-    let query = dunlin_api::ServiceQuery::within(Some(&project.namespace));
+    let query = dunlin_api::ServiceQuery::within(Some(project.namespace.clone()));
     let known = context.client.services(&query).await.unwrap_or_default();
     known
         .iter()
