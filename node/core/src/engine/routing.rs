@@ -138,13 +138,14 @@ impl Engine {
                 }
                 replication::Effect::Proposed { id, result } if id.0 >= OWN_PROPOSAL => {
                     // A node without the right to write leaves the change to another node, and a busy node proposes it
-                    // again.
+                    // again. A user may have removed the service meanwhile, as at the end of a one-off run.
                     if let Err(rejection) = result
                         && !matches!(
                             rejection,
                             Rejection::NotAllowed { .. }
                                 | Rejection::Escapes { .. }
                                 | Rejection::Busy { .. }
+                                | Rejection::NoSuchService { .. }
                         )
                     {
                         let text = format!("a rollout could not be advanced: {rejection}");

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use dunlin_state::model::SlotId;
 use dunlin_workloads::{Workload, WorkloadId};
-use futures::future::{BoxFuture, FutureExt as _, try_join};
+use futures::future::{BoxFuture, FutureExt as _, try_join3};
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -216,25 +216,38 @@ impl Arrival {
 
 impl Attendance {
     /// Carries input and output until the program has ended and all its output was delivered. Returns its exit code.
-    pub async fn carry(self, mut stdio: ExecStdio) -> Result<i32, AttendError> {
-        // The connection must not see the cut, since it would close the program's input.
-        let cut = std::mem::take(&mut stdio.cut);
+    pub async fn carry(self, stdio: ExecStdio) -> Result<i32, AttendError> {
+        let ExecStdio { input, output, cut } = stdio;
         let has_ended = CancellationToken::new();
-        let mut carrying = self.connection.carry(&mut stdio, &has_ended);
-        let mut ending = std::pin::pin!(async {
+        let (to, mut printed) = mpsc::channel(1);
+        let carrying = async {
+            // The connection outlasts the client. A program that saw the end of its input would take a part for the whole.
+            let mut stdio = ExecStdio {
+                input,
+                output: to,
+                cut: CancellationToken::new(),
+            };
+            self.connection.carry(&mut stdio, &has_ended).await
+        };
+        let forwarding = async {
+            // Docker cannot end a container whose output is not read, so output without a client is discarded.
+            while let Some(piece) = printed.recv().await {
+                let _left = cut.run_until_cancelled(output.send(piece)).await;
+            }
+            Ok(())
+        };
+        let ending = async {
             let _ended = has_ended.drop_guard_ref();
             self.ended.await.unwrap_or(Err(AttendError::Lost))
-        });
-        let both = cut.run_until_cancelled(try_join(&mut carrying, &mut ending));
-        let Some(both) = both.await else {
-            self.presence.left.cancel();
-            // A program that saw the end of its input now would take a part for the whole.
-            if !has_ended.is_cancelled() {
-                let _ending = ending.await;
-            }
-            return Err(AttendError::Cut);
         };
-        match both?.1 {
+        let mut all = std::pin::pin!(try_join3(carrying, forwarding, ending));
+        let ended = cut.run_until_cancelled(&mut all).await;
+        if ended.is_none() {
+            self.presence.left.cancel();
+            let _ended = all.await;
+        }
+        let ended = ended.filter(|_| !cut.is_cancelled());
+        match ended.ok_or(AttendError::Cut)??.2 {
             // Many programs end with 0 when they are asked to stop.
             Exit {
                 code: 0,
