@@ -96,6 +96,11 @@ fn alter(
     if !once.with_ports {
         spec.ports.clear();
     }
+    if spec.ports.iter().any(|port| port.published.is_some()) {
+        return Err(Refusal::of_request(format!(
+            "a run is a job, and cannot publish the ports of {service}; leave out --service-ports, or deploy the service"
+        )));
+    }
     alter_container(spec, once)?;
     let job = Job {
         retries: 0,

@@ -75,20 +75,14 @@ pub struct RunArgs {
     /// Mount a path or one of the file's volumes too, as an entry of `volumes:` would
     #[arg(short, long, alias = "volumes", value_name = "SOURCE:TARGET[:ro]")]
     pub volume: Vec<String>,
-    /// Publish a port, as an entry of `ports:` would
-    #[arg(
-        short,
-        long,
-        value_name = "PUBLISHED:TARGET",
-        conflicts_with = "service_ports"
-    )]
-    pub publish: Vec<String>,
-    /// Publish the service's ports too
+    /// Keep the service's ports; refused if it publishes one, since a job cannot
     #[arg(short = 'P', long)]
     pub service_ports: bool,
     /// Has no effect: only the command writes to standard output, and nodes fetch images quietly
     #[arg(short, long, visible_aliases = ["quiet-pull", "quiet-build"], overrides_with = "quiet")]
     pub quiet: bool,
+    #[arg(short, long, hide = true)]
+    publish: Vec<String>,
     #[arg(long, hide = true)]
     name: Option<String>,
     #[arg(long, hide = true)]
@@ -118,7 +112,7 @@ impl RunArgs {
             environment,
             user: self.user.clone(),
             working_dir: self.workdir.clone(),
-            with_ports: self.service_ports || !self.publish.is_empty(),
+            with_ports: self.service_ports,
             attended: !self.detach,
             labels: self.label.iter().cloned().collect(),
             cap_add: self.cap_add.clone(),
@@ -132,6 +126,11 @@ impl RunArgs {
             (
                 "--name is not supported: a run is a job, and its name says whose it is",
                 "`run -d` prints the job's name, which `dunlin logs` and `dunlin rm` take",
+            )
+        } else if !self.publish.is_empty() {
+            (
+                "--publish is not supported: a run is a job, and a job publishes no ports",
+                "give the file a service with that command and port, and `dunlin compose up -d` it",
             )
         } else if self.use_aliases {
             (
@@ -179,11 +178,7 @@ impl RunArgs {
         })
     }
 
-    pub(super) fn changes_file(&self) -> bool {
-        !(self.volume.is_empty() && self.publish.is_empty())
-    }
-
-    /// A Compose file with the volumes and ports of the command line, so that they follow the rules of any others.
+    /// A Compose file with the volumes of the command line, so that they follow the rules of any others.
     pub(super) fn overlay(&self, service: &str) -> std::io::Result<NamedTempFile> {
         let file = tempfile::Builder::new().prefix("run-flags-").tempfile()?;
         std::fs::write(&file, self.overlay_text(service)?)?;
@@ -191,7 +186,6 @@ impl RunArgs {
     }
 
     fn overlay_text(&self, service: &str) -> std::io::Result<String> {
-        let quoted = |value: serde_json::Value| value.to_string().replace('$', "$$");
         // A file's paths begin at its project, and those of a command line at the working directory.
         let absolute = |entry: &String| match entry.split_once(':') {
             Some((source, rest)) if source.starts_with('.') => {
@@ -202,13 +196,8 @@ impl RunArgs {
         };
         let volumes = self.volume.iter().map(absolute);
         let volumes: Vec<String> = volumes.collect::<std::io::Result<_>>()?;
-        let mut text = format!("services:\n  {}:\n", quoted(service.into()));
-        text += &format!("    volumes: {}\n", quoted(volumes.into()));
-        if !self.publish.is_empty() {
-            let ports = quoted(self.publish.clone().into());
-            text += &format!("    ports: !override {ports}\n");
-        }
-        Ok(text)
+        let file = serde_json::json!({"services": {service: {"volumes": volumes}}});
+        Ok(file.to_string().replace('$', "$$"))
     }
 }
 
@@ -257,13 +246,14 @@ mod tests {
     }
 
     #[test]
-    fn volumes_and_ports_become_a_file() {
-        let args = parsed(&["-v", "./a$b:/in:ro", "-v", "data:/d", "-p", "81:80", "web"]);
+    fn volumes_become_a_file() {
+        let args = parsed(&["-v", "./a$b:/in:ro", "-v", "data:/d", "web"]);
         let here = std::env::current_dir().unwrap();
-        let expected = format!(
-            "services:\n  \"web\":\n    volumes: [\"{}/a$$b:/in:ro\",\"data:/d\"]\n    ports: !override [\"81:80\"]\n",
-            here.display()
-        );
-        assert_eq!(args.overlay_text("web").unwrap(), expected);
+        let volumes = [
+            format!("{}/a$$b:/in:ro", here.display()),
+            "data:/d".to_owned(),
+        ];
+        let expected = serde_json::json!({"services": {"web": {"volumes": volumes}}});
+        assert_eq!(args.overlay_text("web").unwrap(), expected.to_string());
     }
 }

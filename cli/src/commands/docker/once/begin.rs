@@ -52,14 +52,14 @@ pub(super) async fn run(
     let named = std::slice::from_ref(&args.service);
     let deployed = select(&all, named, With::Nothing).ok();
     let deployed = deployed.and_then(|mut found| found.pop());
-    let needs_file = args.build || args.pull.pull.is_some() || args.changes_file();
+    let needs_file = args.build || args.pull.pull.is_some() || !args.volume.is_empty();
     // What the run is like if the file cannot say.
     let substitute = deployed.filter(|_| !needs_file);
     let Some(names) = names else {
         return match (substitute, deployed) {
             (Some(known), _) => like_deployed(args, &once, known, &all, context).await,
             (None, Some(_)) => Err(Failure::usage(
-                "--build, --pull, --volume and --publish need the Compose file, and there is none here",
+                "--build, --pull and --volume need the Compose file, and there is none here",
             )),
             (None, None) => Err(unknown(&args.service, &name)),
         };
@@ -196,9 +196,9 @@ async fn as_written(
     context: &mut Context,
 ) -> Result<Begun, Failure> {
     let name = &written.own.written.name;
-    let overlay = args.changes_file().then(|| args.overlay(name));
+    let overlay = (!args.volume.is_empty()).then(|| args.overlay(name));
     let overlay = overlay.transpose().map_err(|source| Failure::System {
-        message: "cannot write the volumes and ports into a temporary file".to_owned(),
+        message: "cannot write the volumes into a temporary file".to_owned(),
         source,
     })?;
     let file = FileArgs {
