@@ -8,6 +8,7 @@ mod away;
 mod backups;
 mod bad_input;
 mod binds;
+mod compose_verbs;
 mod copies;
 mod daemon;
 mod demo;

@@ -23,7 +23,7 @@ use name::{Found, Source, Target};
 use replica::Replica;
 
 /// Stands for a tar archive on standard input or output.
-const STREAM: &str = "-";
+pub(super) const STREAM: &str = "-";
 
 /// Arguments of `dunlin cp`.
 #[derive(Debug, Args)]
@@ -95,7 +95,7 @@ async fn linked_file(source: &End, to: &End) -> Result<Option<PathBuf>, Failure>
 }
 
 /// Parses `SERVICE[.SLOT]:PATH` as Docker does: text that begins with a slash or a dot is a local path.
-fn split(text: &str) -> Option<(&str, &str)> {
+pub(super) fn split(text: &str) -> Option<(&str, &str)> {
     let (service, path) = text.split_once(':')?;
     let is_path = service.is_empty() || service.starts_with(['/', '.']);
     let is_on_drive = cfg!(windows) && Path::new(text).is_absolute();

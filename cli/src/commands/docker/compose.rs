@@ -1,18 +1,25 @@
 //! `dunlin compose`: accepts the syntax of `docker compose`.
 
+mod lifecycle;
+mod replicas;
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeSet;
-use std::io::{IsTerminal as _, stdin, stdout};
 
 use clap::{Args, Subcommand};
-use dunlin_api::{Exit, KnownService};
+use dunlin_api::Exit;
 use dunlin_compose::Project;
 use dunlin_state::model::{ImageRef, MountKind};
 
-use super::selection::{self, With};
+use self::lifecycle::{
+    DownArgs, FileHints, RestartArgs, RmArgs, ScaleArgs, SomeServices, StopArgs,
+};
+use self::replicas::{CopyArgs, ExecArgs, LogsArgs};
+use super::selection;
+use super::up::UpArgs;
 use super::{Words, enter, enter_existing, run_as, words};
-use crate::commands::cp::CpArgs;
 use crate::commands::deploy::{self, FileArgs, FileOptions};
-use crate::commands::sharing::ShareArgs;
 use crate::context::Context;
 use crate::failure::Failure;
 
@@ -31,12 +38,12 @@ pub struct ComposeArgs {
 #[derive(Debug, Subcommand)]
 pub enum ComposeCommand {
     /// Create or update the project's services (`dunlin deploy`)
-    Up(UpArgs),
+    Up(Box<UpArgs>),
     /// Build the images of services with this machine's Docker, and deploy nothing
     Build(super::build::BuildArgs),
     /// Pull the images of services on the connected node, so that the next `up` deploys them
     Pull(super::pull::PullArgs),
-    /// Remove the project (`dunlin down`)
+    /// Remove the project (`dunlin down`), or some of its services
     Down(DownArgs),
     /// List the project's replicas (`dunlin ps`)
     Ps(PsArgs),
@@ -47,15 +54,17 @@ pub enum ComposeCommand {
     /// Run a command in a replica (`dunlin exec`)
     Exec(ExecArgs),
     /// Copy files between this host and replicas (`dunlin cp`)
-    Cp(CpArgs),
+    Cp(CopyArgs),
     /// Run a one-off command in a new replica of a service, as a separate job
     Run(Box<super::once::RunArgs>),
     /// Stop the project's services without removing them (`dunlin stop`)
-    Stop(SomeServices),
+    Stop(StopArgs),
     /// Start the project's stopped services (`dunlin start`)
     Start(SomeServices),
     /// Restart the project's services (`dunlin restart`)
-    Restart(SomeServices),
+    Restart(RestartArgs),
+    /// Change how many replicas services have (`dunlin scale`)
+    Scale(ScaleArgs),
     /// Remove services (`dunlin rm`)
     Rm(RmArgs),
     /// Print the parsed Compose file (`dunlin deploy --dry-run --format compose`)
@@ -72,55 +81,6 @@ pub enum ComposeCommand {
     },
     /// Show the versions (`dunlin version`)
     Version,
-}
-
-/// Arguments of `dunlin compose up`.
-#[derive(Debug, Args)]
-pub struct UpArgs {
-    /// Return when the services are up, and show no logs
-    #[arg(short, long)]
-    pub detach: bool,
-    /// When images are built.
-    #[command(flatten)]
-    pub build: deploy::build::BuildFlags,
-    /// Has no effect: a deploy waits until services are up
-    #[arg(long)]
-    pub wait: bool,
-    /// Remove services that are no longer in the file
-    #[arg(long)]
-    pub remove_orphans: bool,
-    /// When to resolve tags at the registry
-    #[arg(long, value_name = "WHEN")]
-    pub pull: Option<String>,
-    /// Change how many replicas a service has
-    #[arg(long, value_name = "SERVICE=N")]
-    pub scale: Vec<String>,
-    /// Leave out the dependencies of the named services
-    #[arg(long, requires = "services")]
-    pub no_deps: bool,
-    /// Also replace the containers of services that have not changed, and run their `pre_start` again
-    #[arg(long)]
-    pub force_recreate: bool,
-    /// Confirmation of shared volumes.
-    #[command(flatten)]
-    pub share: ShareArgs,
-    /// Has no effect: nodes fetch images quietly
-    #[arg(long)]
-    pub quiet_pull: bool,
-    /// Start only these services and their dependencies; other services stay as they are
-    #[arg(value_name = "SERVICE")]
-    pub services: Vec<String>,
-}
-
-/// Arguments of `dunlin compose down`.
-#[derive(Debug, Args)]
-pub struct DownArgs {
-    /// Also delete the project's volumes and their data
-    #[arg(short, long)]
-    pub volumes: bool,
-    /// Has no effect: all services of the project are removed
-    #[arg(long)]
-    pub remove_orphans: bool,
 }
 
 /// Arguments of `dunlin compose ps`.
@@ -148,70 +108,6 @@ pub struct PsArgs {
     pub service: Option<String>,
 }
 
-/// Arguments of `dunlin compose logs`.
-#[derive(Debug, Args)]
-pub struct LogsArgs {
-    /// Keep printing new lines
-    #[arg(short, long)]
-    pub follow: bool,
-    /// Only the last lines of each replica
-    #[arg(long, value_name = "N")]
-    pub tail: Option<String>,
-    /// Only lines since this time
-    #[arg(long, value_name = "TIME")]
-    pub since: Option<String>,
-    /// Begin each line with its time
-    #[arg(short, long)]
-    pub timestamps: bool,
-    /// The services; by default all of the project
-    #[arg(value_name = "SERVICE")]
-    pub services: Vec<String>,
-}
-
-/// Arguments of `dunlin compose exec`.
-#[derive(Debug, Args)]
-pub struct ExecArgs {
-    /// Give the command no terminal
-    #[arg(short = 'T', long = "no-tty")]
-    pub no_tty: bool,
-    /// Set a variable for the command; without a value, it is taken from the current environment
-    #[arg(short, long, value_name = "KEY[=VALUE]")]
-    pub env: Vec<String>,
-    /// Run as this user
-    #[arg(short, long)]
-    pub user: Option<String>,
-    /// Run in this directory
-    #[arg(short, long, value_name = "DIRECTORY")]
-    pub workdir: Option<String>,
-    /// The service, with .SLOT for one of its replicas
-    pub service: String,
-    /// The program and its arguments
-    #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
-    pub command: Vec<String>,
-}
-
-/// Some of the project's services.
-#[derive(Debug, Args)]
-pub struct SomeServices {
-    /// The services; by default all of the project
-    #[arg(value_name = "SERVICE")]
-    pub services: Vec<String>,
-}
-
-/// Arguments of `dunlin compose rm`.
-#[derive(Debug, Args)]
-pub struct RmArgs {
-    /// Has no effect: there is no confirmation prompt
-    #[arg(short, long)]
-    pub force: bool,
-    /// Has no effect: services are stopped before they are removed
-    #[arg(short, long)]
-    pub stop: bool,
-    /// The services; by default all of the project, which needs --stop
-    #[arg(value_name = "SERVICE", required_unless_present = "stop")]
-    pub services: Vec<String>,
-}
-
 /// Arguments of `dunlin compose config`.
 #[derive(Debug, Args)]
 pub struct ConfigArgs {
@@ -237,13 +133,14 @@ pub async fn run(args: &ComposeArgs, context: &mut Context) -> Result<Exit, Fail
         ComposeCommand::Build(build) => super::build::run(build, &args.file, context).await,
         ComposeCommand::Pull(pull) => super::pull::run(pull, &args.file, context).await,
         ComposeCommand::Down(down) => {
-            let volumes = if down.volumes { "--volumes" } else { "" };
-            // Docker never asks for confirmation and scripts rely on that, so only a user at a terminal is asked.
-            let unasked = match down.volumes && !stdin().is_terminal() {
-                true => "--yes",
-                false => "",
-            };
-            run_as(vec![words(["down", volumes, unasked], &file)], context).await
+            let given = context.namespace.clone();
+            enter(&project(&args.file, context)?, context).await?;
+            let lines = down.lines(&file, &selection::deployed(context).await?)?;
+            if down.services.is_empty() {
+                // `dunlin down` looks for the project in more than its own namespace.
+                context.namespace = given;
+            }
+            run_as(lines, context).await
         }
         ComposeCommand::Config(config) => {
             let line = words(["deploy", "--dry-run", "--format", "compose"], &file);
@@ -265,61 +162,34 @@ pub async fn run(args: &ComposeArgs, context: &mut Context) -> Result<Exit, Fail
             if all.is_empty() && !matches!(other, ComposeCommand::Ps(_)) {
                 enter_existing(&name, context).await?;
             }
-            let all = selection::deployed(context).await?;
-            run_as(vec![inside(other, &all)], context).await
+            let lines = inside(other, &args.file, context).await?;
+            run_as(lines, context).await
         }
     }
 }
 
-/// Translates a `docker compose` command to a Dunlin command.
-fn inside(command: &ComposeCommand, all: &[KnownService]) -> Words {
-    let chosen = |some: &[String]| selection::names(all, some, With::Nothing, true);
-    match command {
-        ComposeCommand::Ps(ps) => {
-            let service = ps.service.iter().cloned().collect::<Vec<_>>();
-            let quiet = if ps.quiet || ps.services {
-                "--quiet"
-            } else {
-                ""
-            };
-            if ps.services {
-                return words(["ls", quiet], &[]);
-            }
-            let mut line = words(["ps", quiet], &service);
-            line.extend(ps.filter.iter().map(|filter| format!("--filter={filter}")));
-            line.extend(
-                ps.status
-                    .iter()
-                    .map(|state| format!("--filter=status={state}")),
-            );
-            line.extend(
-                ps.format
-                    .iter()
-                    .map(|template| format!("--format={template}")),
-            );
-            line
-        }
-        ComposeCommand::Logs(logs) => logs.words(chosen(&logs.services)),
-        ComposeCommand::Exec(exec) => exec.words(stdin().is_terminal() && stdout().is_terminal()),
-        ComposeCommand::Cp(cp) => words(["cp"], &[cp.source.clone(), cp.target.clone()]),
-        ComposeCommand::Stop(some) => words(["stop"], &chosen(&some.services)),
-        ComposeCommand::Start(some) => words(
-            ["start"],
-            &selection::names(all, &some.services, With::Dependencies, true),
-        ),
-        // A finished job stays finished.
-        ComposeCommand::Restart(some) => words(
-            ["restart", "--no-pull"],
-            &selection::names(all, &some.services, With::Nothing, false),
-        ),
-        ComposeCommand::Rm(rm) => words(
-            ["rm"],
-            &selection::names(all, &rm.services, With::Steps, true),
-        ),
-        ComposeCommand::Images => words(["images"], &[]),
-        ComposeCommand::Port(port) => port.words(),
+/// Translates a `docker compose` command to Dunlin commands, in the project's namespace.
+async fn inside(
+    command: &ComposeCommand,
+    file: &FileOptions,
+    context: &mut Context,
+) -> Result<Vec<Words>, Failure> {
+    let all = &selection::deployed(context).await?;
+    Ok(match command {
+        ComposeCommand::Ps(ps) => vec![ps.words()],
+        ComposeCommand::Logs(logs) => vec![logs.words(all)],
+        ComposeCommand::Exec(exec) => vec![exec.words()],
+        ComposeCommand::Cp(cp) => cp.lines(context).await?,
+        ComposeCommand::Stop(stop) => stop.lines(all)?,
+        ComposeCommand::Start(some) => lifecycle::start(some, &hints(file, context)?, all),
+        ComposeCommand::Restart(restart) => restart.lines(&hints(file, context)?, all)?,
+        ComposeCommand::Scale(scale) => vec![words(["scale"], &scale.counts)],
+        ComposeCommand::Rm(rm) => vec![rm.words(all)],
+        ComposeCommand::Images => vec![words(["images"], &[])],
+        ComposeCommand::Port(port) => vec![port.words()],
         ComposeCommand::Stats { no_stream } => {
-            words(["stats", if *no_stream { "--no-stream" } else { "" }], &[])
+            let once = if *no_stream { "--no-stream" } else { "" };
+            vec![words(["stats", once], &[])]
         }
         // The caller handles these: they apply to the whole project, or to no project.
         ComposeCommand::Up(_)
@@ -329,7 +199,38 @@ fn inside(command: &ComposeCommand, all: &[KnownService]) -> Words {
         | ComposeCommand::Config(_)
         | ComposeCommand::Run(_)
         | ComposeCommand::Ls
-        | ComposeCommand::Version => words(["ls"], &[]),
+        | ComposeCommand::Version => Vec::new(),
+    })
+}
+
+/// With `-p`, a verb needs no file, and the one in this folder may be another project's. So it counts only if `-f`
+/// names it, or if it has that name by itself.
+fn hints(file: &FileOptions, context: &mut Context) -> Result<FileHints, Failure> {
+    let is_elsewhere = file.file.is_empty()
+        && file
+            .project_name
+            .as_ref()
+            .is_some_and(|name| deploy::project_here().is_none_or(|project| project.name != *name));
+    if is_elsewhere {
+        return Ok(FileHints::default());
+    }
+    Ok(FileHints::of(&deploy::look_at_names(file, context)?))
+}
+
+impl PsArgs {
+    fn words(&self) -> Words {
+        if self.services {
+            return words(["ls", "--quiet"], &[]);
+        }
+        let quiet = if self.quiet { "--quiet" } else { "" };
+        let mut line = words(["ps", quiet], self.service.as_slice());
+        let filters = self.filter.iter();
+        line.extend(filters.map(|filter| format!("--filter={filter}")));
+        let states = self.status.iter();
+        line.extend(states.map(|state| format!("--filter=status={state}")));
+        let template = self.format.iter();
+        line.extend(template.map(|template| format!("--format={template}")));
+        line
     }
 }
 
@@ -355,58 +256,6 @@ impl ConfigArgs {
             }
             Self { .. } => BTreeSet::new(),
         }
-    }
-}
-
-impl UpArgs {
-    pub(super) fn deploy(&self, file: &[String]) -> Words {
-        let orphans = if self.remove_orphans {
-            "--remove-orphans"
-        } else {
-            ""
-        };
-        let mut line = words(["deploy", orphans], file);
-        line.extend(self.build.words());
-        line.extend(self.pull.iter().map(|when| format!("--pull={when}")));
-        line.extend(self.services.iter().map(|name| format!("--only={name}")));
-        line.extend(self.no_deps.then(|| "--no-deps".to_owned()));
-        line.extend(self.share.words());
-        line
-    }
-}
-
-impl LogsArgs {
-    fn words(&self, services: Vec<String>) -> Words {
-        let follow = if self.follow { "--follow" } else { "" };
-        let timestamps = if self.timestamps { "--timestamps" } else { "" };
-        let mut line = words(["logs", follow, timestamps], &[]);
-        line.extend(self.tail.iter().map(|lines| format!("--tail={lines}")));
-        line.extend(self.since.iter().map(|since| format!("--since={since}")));
-        line.extend(services);
-        line
-    }
-}
-
-impl ExecArgs {
-    /// `docker compose exec` allocates a terminal by default.
-    fn words(&self, on_terminal: bool) -> Words {
-        let tty = if on_terminal && !self.no_tty {
-            "--tty"
-        } else {
-            ""
-        };
-        let mut line = words(["exec", "--interactive", tty], &[]);
-        let given = super::once::variables(&self.env, &crate::environment::variables());
-        line.extend(
-            given
-                .iter()
-                .map(|(name, value)| format!("--env={name}={value}")),
-        );
-        line.extend(self.user.iter().map(|user| format!("--user={user}")));
-        line.extend(self.workdir.iter().map(|dir| format!("--workdir={dir}")));
-        line.push(self.service.clone());
-        line.extend(self.command.iter().cloned());
-        line
     }
 }
 
@@ -437,78 +286,4 @@ fn read(args: &ComposeArgs, context: &mut Context) -> Result<Project, Failure> {
         ..FileArgs::default()
     };
     deploy::look(&file, context)
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::Parser as _;
-    use serde_json::json;
-
-    use super::*;
-    use crate::args::{Cli, Command};
-
-    /// The translation of a command line, for a project in which `web` needs `db`, with a one-off run.
-    fn stands_for(line: &str) -> String {
-        let cli = Cli::try_parse_from(line.split(' ')).unwrap_or_else(|e| panic!("{line}: {e}"));
-        let Command::Compose(args) = cli.command else {
-            panic!("{line}")
-        };
-        let known = |name: &str, needs: &[&str]| {
-            let needs = Vec::from_iter(needs.iter().map(|name| json!({"service": format!("shop/{name}"), "condition": "service_started", "required": true})));
-            let known = json!({"service": format!("shop/{name}"), "spec": {"depends_on": needs}, "revision": "r", "running": true, "nodes": []});
-            serde_json::from_value::<KnownService>(known).unwrap()
-        };
-        let all = &[
-            known("web", &["db"]),
-            known("db", &[]),
-            known("web-run-00abcd", &[]),
-        ];
-        let file = of_file(&args.file);
-        let line = match &args.command {
-            ComposeCommand::Up(up) => up.deploy(&file),
-            other => inside(other, all),
-        };
-        line.join(" ")
-    }
-
-    #[test]
-    fn each_command_stands_for_one_of_ours() {
-        for (docker, ours) in [
-            ("dunlin compose up -d", "deploy"),
-            (
-                "dunlin compose -f a.yaml -f b.yaml -p shop up -d --build --remove-orphans",
-                "deploy --remove-orphans --file=a.yaml --file=b.yaml --project-name=shop --build",
-            ),
-            ("dunlin compose up --no-build", "deploy --no-build"),
-            ("dunlin compose up --pull always", "deploy --pull=always"),
-            (
-                "dunlin compose --profile dev up --no-deps web db",
-                "deploy --profile=dev --only=web --only=db --no-deps",
-            ),
-            ("dunlin compose ps -a", "ps"),
-            ("dunlin compose ps --services", "ls --quiet"),
-            (
-                "dunlin compose ps --status running --format json",
-                "ps --filter=status=running --format=json",
-            ),
-            (
-                "dunlin compose logs -f --tail 20 web",
-                "logs --follow --tail=20 web",
-            ),
-            ("dunlin compose logs", "logs web db"),
-            ("dunlin compose stop", "stop web db"),
-            ("dunlin compose restart web", "restart --no-pull web"),
-            ("dunlin compose stop web", "stop web"),
-            ("dunlin compose start web", "start web db"),
-            ("dunlin compose start db", "start db"),
-            ("dunlin compose rm -fs", "rm web db"),
-            ("dunlin compose rm -fs web", "rm web"),
-            (
-                "dunlin compose exec -T db psql -U me",
-                "exec --interactive db psql -U me",
-            ),
-        ] {
-            assert_eq!(stands_for(docker), ours, "{docker}");
-        }
-    }
 }

@@ -17,6 +17,8 @@ pub(super) enum With {
     Steps,
     /// Those that they need, as in a deploy.
     Dependencies,
+    /// Those that need them, and the steps of all these.
+    Dependents,
 }
 
 /// The services of the context's namespace.
@@ -46,8 +48,16 @@ pub(super) fn select<'a, 'n>(
     if with == With::Dependencies {
         add_needed(&mut chosen, |key| find(key).map(|one| &one.spec));
     }
+    while with == With::Dependents
+        && let Some(dependent) = all.iter().find(|one| {
+            let mut needs = one.spec.depends_on.iter();
+            !chosen.contains(&one.service) && needs.any(|on| chosen.contains(&on.service))
+        })
+    {
+        chosen.insert(dependent.service.clone());
+    }
     let is_step = |key: &ServiceKey| {
-        with == With::Steps
+        matches!(with, With::Steps | With::Dependents)
             && key
                 .served_by_job()
                 .is_some_and(|whole| chosen.contains(&whole))

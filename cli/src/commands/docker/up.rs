@@ -1,24 +1,69 @@
 //! `dunlin compose up`
 
-use std::time::Duration;
+mod foreground;
 
-use clap::Parser as _;
-use dunlin_api::client::{Client, ClientError};
+use clap::Args;
 use dunlin_api::{Exit, KnownService, ServiceChange};
 use dunlin_deploy::reruns::{awaited, runs_at_deploy};
 use dunlin_state::model::ServiceKey;
 
-use super::compose::{UpArgs, of_file, project};
+use self::foreground::{Foreground, ForegroundArgs, is_named};
+use super::compose::{of_file, project};
 use super::selection::{self, With, select};
-use super::{enter, run_as, words};
-use crate::args::{Cli, Command};
-use crate::commands::deploy::{self, FileOptions};
-use crate::commands::{end, logs};
+use super::{Words, enter, run_as, words};
+use crate::commands::deploy::build::BuildFlags;
+use crate::commands::deploy::{self, FileArgs, FileOptions};
+use crate::commands::sharing::ShareArgs;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::progress::WaitArgs;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Arguments of `dunlin compose up`.
+#[derive(Debug, Args)]
+pub struct UpArgs {
+    /// Return when the services are up, and show no logs
+    #[arg(short, long)]
+    pub detach: bool,
+    /// When images are built.
+    #[command(flatten)]
+    pub build: BuildFlags,
+    /// Return when the services are up, and show what they have logged until then
+    #[arg(long)]
+    pub wait: bool,
+    /// Give up waiting after this many seconds, with exit code 4
+    #[arg(long, value_name = "SECONDS")]
+    pub wait_timeout: Option<u32>,
+    /// Logs, and what happens when a service exits.
+    #[command(flatten)]
+    pub foreground: ForegroundArgs,
+    /// Remove services that are no longer in the file
+    #[arg(long)]
+    pub remove_orphans: bool,
+    /// When to resolve tags at the registry
+    #[arg(long, value_name = "WHEN")]
+    pub pull: Option<String>,
+    /// Change how many replicas a service has
+    #[arg(long, value_name = "SERVICE=N")]
+    pub scale: Vec<String>,
+    /// Leave out the dependencies of the named services
+    #[arg(long, requires = "services")]
+    pub no_deps: bool,
+    /// Also replace the containers of services that have not changed, and run their `pre_start` again
+    #[arg(long)]
+    pub force_recreate: bool,
+    /// Only start the services that are deployed already, even if they have changed
+    #[arg(long, conflicts_with = "force_recreate")]
+    pub no_recreate: bool,
+    /// Confirmation of shared volumes.
+    #[command(flatten)]
+    pub share: ShareArgs,
+    /// Has no effect: nodes fetch images quietly
+    #[arg(long)]
+    pub quiet_pull: bool,
+    /// Start only these services and their dependencies; other services stay as they are
+    #[arg(value_name = "SERVICE")]
+    pub services: Vec<String>,
+}
 
 pub(super) async fn run(
     up: &UpArgs,
@@ -26,47 +71,140 @@ pub(super) async fn run(
     context: &mut Context,
 ) -> Result<Exit, Failure> {
     let name = project(file, context)?;
+    if let Some(watched) = &up.foreground.exit_code_from {
+        let chosen = up.chosen(file, context)?;
+        if !chosen.iter().any(|key| is_named(key, watched)) {
+            return Err(Failure::usage(format!(
+                "--exit-code-from names '{watched}', which this command does not start"
+            )));
+        }
+    }
     let given = context.namespace.clone();
     enter(&name, context).await?;
-    let before = selection::deployed(context).await?;
-    let entered = std::mem::replace(&mut context.namespace, given);
-    let exit = run_as(vec![up.deploy(&of_file(file))], context).await?;
-    if exit != Exit::Ok {
+    if up.detach || context.json {
+        return up.bring_up(file, given, context).await;
+    }
+    let foreground = Foreground::begin(&up.foreground, context).await?;
+    let exit = up.bring_up(file, given, context).await?;
+    let all = selection::deployed(context).await?;
+    let shown = foreground.shown(&all, &up.services);
+    if foreground.aborts() {
+        let started = up.chosen(file, context)?;
+        // A program that fails at once also fails the deploy, and its own exit code says more.
+        if exit == Exit::Ok || foreground.is_over(&started).await? {
+            return foreground.abort(&started, &shown, context).await;
+        }
+    }
+    if up.wait {
+        foreground.print(&shown, false, context).await?;
+    }
+    if up.wait || exit != Exit::Ok {
         return Ok(exit);
     }
-    context.namespace = entered;
-    if !up.scale.is_empty() {
-        let exit = run_as(
-            vec![[words(["scale"], &up.scale), up.share.words()].concat()],
-            context,
-        )
-        .await?;
+    foreground.follow(&shown, context).await
+}
+
+impl UpArgs {
+    /// Deploys, scales and recreates. The context is in the project's namespace; `given` is the command line's.
+    async fn bring_up(
+        &self,
+        file: &FileOptions,
+        given: Option<String>,
+        context: &mut Context,
+    ) -> Result<Exit, Failure> {
+        let before = selection::deployed(context).await?;
+        let entered = std::mem::replace(&mut context.namespace, given);
+        let lines = if self.no_recreate {
+            self.keeping(&self.chosen(file, context)?, &before, &of_file(file))
+        } else {
+            vec![self.deploy(&of_file(file), &self.services, self.no_deps)]
+        };
+        let exit = run_as(lines, context).await?;
+        context.namespace = entered;
         if exit != Exit::Ok {
             return Ok(exit);
         }
-    }
-    let all = selection::deployed(context).await?;
-    if up.force_recreate {
-        let mut chosen = recreated(&all, up);
+        if !self.scale.is_empty() {
+            let line = [
+                words(["scale"], &self.scale),
+                self.share.words(),
+                self.timeout(),
+            ];
+            let exit = run_as(vec![line.concat()], context).await?;
+            if exit != Exit::Ok {
+                return Ok(exit);
+            }
+        }
+        if !self.force_recreate {
+            return Ok(Exit::Ok);
+        }
+        let all = selection::deployed(context).await?;
+        let mut chosen = recreated(&all, self);
         chosen.retain(|one| {
             before
                 .iter()
                 .any(|old| old.service == one.service && old.revision == one.revision)
         });
-        let exit = recreate(&chosen, context).await?;
-        if exit != Exit::Ok {
-            return Ok(exit);
-        }
+        recreate(&chosen, context).await
     }
-    match up.detach || context.json {
-        true => Ok(Exit::Ok),
-        false => {
-            attach(
-                &select(&all, &up.services, With::Nothing).unwrap_or_default(),
-                context,
-            )
-            .await
+
+    /// The services of the file that this command starts.
+    fn chosen(
+        &self,
+        file: &FileOptions,
+        context: &mut Context,
+    ) -> Result<Vec<ServiceKey>, Failure> {
+        let whole = FileArgs {
+            options: file.clone(),
+            ..FileArgs::default()
+        };
+        let project = deploy::look(&whole.only(&self.services, !self.no_deps), context)?;
+        Ok(project.services.into_iter().map(|one| one.key).collect())
+    }
+
+    /// `--no-recreate`: deploys the services that are missing, and starts the others as they are.
+    fn keeping(
+        &self,
+        chosen: &[ServiceKey],
+        before: &[KnownService],
+        file: &[String],
+    ) -> Vec<Words> {
+        let is_there = |key: &&ServiceKey| before.iter().any(|old| old.service == **key);
+        let there = chosen.iter().filter(is_there);
+        let there: Vec<String> = there.map(ToString::to_string).collect();
+        let missing = chosen.iter().filter(|key| !is_there(key));
+        let missing: Vec<String> = missing.map(|key| key.name().to_owned()).collect();
+        let mut lines = Vec::new();
+        if !there.is_empty() {
+            // Each group may depend on the other, so only the last line waits for all.
+            lines.push(words(["start", "--detach"], &there));
         }
+        if !missing.is_empty() {
+            lines.push(self.deploy(file, &missing, true));
+        }
+        if !there.is_empty() {
+            lines.push([words(["start"], &there), self.timeout()].concat());
+        }
+        lines
+    }
+
+    pub(super) fn deploy(&self, file: &[String], only: &[String], no_deps: bool) -> Words {
+        let mut line = words(["deploy"], file);
+        line.extend(self.remove_orphans.then(|| "--remove-orphans".to_owned()));
+        line.extend(self.build.words());
+        line.extend(self.pull.iter().map(|when| format!("--pull={when}")));
+        line.extend(only.iter().map(|name| format!("--only={name}")));
+        line.extend(no_deps.then(|| "--no-deps".to_owned()));
+        line.extend(self.share.words());
+        line.extend(self.timeout());
+        line
+    }
+
+    fn timeout(&self) -> Words {
+        let seconds = self.wait_timeout.iter();
+        seconds
+            .map(|seconds| format!("--timeout={seconds}s"))
+            .collect()
     }
 }
 
@@ -100,42 +238,4 @@ async fn recreate(unchanged: &[&KnownService], context: &mut Context) -> Result<
         context,
     )
     .await
-}
-
-/// Shows the logs until all programs have ended.
-async fn attach(services: &[&KnownService], context: &mut Context) -> Result<Exit, Failure> {
-    let (keys, client) = (
-        Vec::from_iter(services.iter().map(|one| one.service.clone())),
-        context.client.clone(),
-    );
-    let names = Vec::from_iter(keys.iter().map(|key| key.name().to_owned()));
-    let parsed = Cli::try_parse_from(words(["dunlin", "logs", "--tail=10"], &names));
-    let Ok(Command::Logs(mut args)) = parsed.map(|cli| cli.command) else {
-        return Ok(Exit::Ok);
-    };
-    (args.follow, args.keeps_streams) = (!have_ended(&keys, &client).await?, true);
-    if !args.follow {
-        return logs::run(&args, context).await;
-    }
-    context.out.note("Ctrl-C ends the logs and not the services; `dunlin compose down` removes them. With -d no logs are shown.")?;
-    let end = async {
-        // Twice in a row, since the last lines may be in transit, and a replica may be on its way to another node.
-        let mut looks = 0;
-        while looks < 2 {
-            tokio::time::sleep(LOOK_EVERY).await;
-            looks = if have_ended(&keys, &client).await.unwrap_or(false) {
-                looks + 1
-            } else {
-                0
-            };
-        }
-    };
-    tokio::select! {
-        ended = logs::run(&args, context) => ended,
-        () = end => Ok(Exit::Ok),
-    }
-}
-
-async fn have_ended(services: &[ServiceKey], client: &Client) -> Result<bool, ClientError> {
-    Ok(end::listed(services, client).await?.is_empty())
 }
