@@ -8,6 +8,7 @@ const CAPTIONS: &[(&str, &str, &str)] = &[
     ("from the request to the last process ready", "Time until all processes are ready", "replicas"),
     ("from the command to the last container", "Time until all containers run", "replicas"),
     ("one container is replaced", "Time to replace one container", "interval"),
+    ("one line is edited", "Time from the start of the command", "until"),
     ("from the loss to six containers elsewhere", "Time until six containers run on the other hosts", "fault"),
     ("tasks", "Completed tasks", "workload"),
     ("backup", "Time of a backup or restore", "backup"),

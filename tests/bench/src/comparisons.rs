@@ -5,9 +5,10 @@ use super::{Bench, across, containers, idle, machine, members, scripts, single, 
 use dunlin_tests::lab::{self, LabError};
 
 /// All comparisons, in the order in which they run.
-pub const ALL: [Kind; 16] = [
+pub const ALL: [Kind; 17] = [
     Kind::Deploy,
     Kind::Update,
+    Kind::Edit,
     Kind::Loss,
     Kind::Jobs,
     Kind::Backup,
@@ -30,6 +31,8 @@ pub enum Kind {
     Deploy,
     /// How long a service is away while its container is replaced.
     Update,
+    /// From a one-line edit until the services that are built from it serve it.
+    Edit,
     /// From the loss of a host to its replicas running elsewhere.
     Loss,
     Jobs,
@@ -58,6 +61,7 @@ impl Kind {
         match self {
             Self::Deploy => "deploy",
             Self::Update => "update",
+            Self::Edit => "edit",
             Self::Loss => "loss",
             Self::Jobs => "jobs",
             Self::Backup => "backup",
@@ -83,6 +87,7 @@ impl Kind {
         match self {
             Self::Deploy => "Deploys, beside Docker Swarm",
             Self::Update => "Updates, beside Docker Compose",
+            Self::Edit => "From an edit until it serves, beside Docker Compose",
             Self::Loss => "Losing a host, beside Docker Swarm",
             Self::Jobs => "Short jobs, beside Nomad",
             Self::Backup => "Backups, beside restic",
@@ -121,6 +126,7 @@ impl Kind {
         match self {
             Self::Deploy => containers::deploy(bench, &mut taken).await?,
             Self::Update => update::run(bench, &mut taken).await?,
+            Self::Edit => scripts::edit(bench, &mut taken)?,
             Self::Loss => containers::loss(bench, &mut taken).await?,
             Self::Jobs => scripts::jobs(bench, &mut taken)?,
             Self::Backup => scripts::backup(bench, &mut taken)?,

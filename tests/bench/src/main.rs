@@ -17,8 +17,8 @@ struct Args {
     /// Take few samples and write a separate page: `quick/benchmarks.md` beside the folder of `--built`
     #[arg(long)]
     quick: bool,
-    /// Only these: deploy, update, loss, jobs, backup, standby, across, detection, spread, idle, soak, start, names,
-    /// proxy, http, simulator; the others stay on the page as they are
+    /// Only these: deploy, update, edit, loss, jobs, backup, standby, across, detection, spread, idle, soak, start,
+    /// names, proxy, http, simulator; the others stay on the page as they are
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// Measure nothing; regenerate the page and the plots from the existing samples

@@ -283,6 +283,30 @@ pub(super) fn jobs(bench: &Bench, taken: &mut Comparison) -> Result<(), LabError
     Ok(())
 }
 
+/// Compares the time from an edit until it serves with `tests/bench/scripts/edit`.
+pub(super) fn edit(bench: &Bench, taken: &mut Comparison) -> Result<(), LabError> {
+    let binary = bench.binary.display().to_string();
+    let rounds = format!("--rounds={}", bench.times(10, 2));
+    let said = script(bench, "tests/bench/scripts/edit", &[&binary, &rounds], &[])?;
+    for line in said.lines() {
+        match line.split('\t').collect::<Vec<_>>()[..] {
+            ["version", name, version] => {
+                taken.versions.insert(name.to_owned(), version.to_owned());
+            }
+            [who, end, seconds] if let Ok(seconds) = seconds.parse() => {
+                let until = if end == "serves" {
+                    "all four serve"
+                } else {
+                    "the command ends"
+                };
+                taken.add("one line is edited", "s", who, until, seconds);
+            }
+            _ => {}
+        }
+    }
+    expect_some(taken, &said)
+}
+
 /// Compares backups with `tests/bench/scripts/data`.
 pub(super) fn backup(bench: &Bench, taken: &mut Comparison) -> Result<(), LabError> {
     if let Some(reason) = lacks(&["restic", "python3"]) {

@@ -29,6 +29,7 @@ const ROWS: &[Row] = &[
     ("A write reaches 12 hosts", Kind::Spread, "from the answer until all have it", "12", &["serf"]),
     ("Deploy of 30 containers", Kind::Deploy, "from the command to the last container", "30", &["swarm stack"]),
     ("Downtime while a container is replaced", Kind::Update, "one container is replaced", "no answer for", &["docker-compose"]),
+    ("A one-line edit serves in four services", Kind::Edit, "one line is edited", "all four serve", &["docker compose"]),
     ("Short tasks of one job", Kind::Jobs, "tasks", "one job with many tasks", &["nomad"]),
     ("First backup of 1.9 GB", Kind::Backup, "backup", "first backup", &["restic"]),
     ("Restore of 1.9 GB", Kind::Backup, "backup", "whole restore", &["restic"]),
