@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use dunlin_api::{Exit, SavedState, StateImported};
 
+use super::sharing::AcceptArgs;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::counted;
@@ -36,6 +37,9 @@ pub enum StateAction {
     Import {
         /// The file that export wrote
         file: PathBuf,
+        /// Accepted risks.
+        #[command(flatten)]
+        risks: AcceptArgs,
     },
 }
 
@@ -64,7 +68,7 @@ pub async fn run(args: &StateArgs, context: &mut Context) -> Result<Exit, Failur
             );
             context.out.note(text)?;
         }
-        StateAction::Import { file } => {
+        StateAction::Import { file, risks } => {
             let content = sealed::read(file, &sealed::passphrase(phrase, false)?)?;
             let state: SavedState = serde_json::from_slice(&content).map_err(|error| {
                 Failure::usage(format!(
@@ -72,7 +76,7 @@ pub async fn run(args: &StateArgs, context: &mut Context) -> Result<Exit, Failur
                     file.display()
                 ))
             })?;
-            let imported = import(state, context).await?;
+            let imported = import(state, risks, context).await?;
             if context.json {
                 context.out.json(&imported)?;
                 return Ok(Exit::Ok);
@@ -94,9 +98,14 @@ pub async fn run(args: &StateArgs, context: &mut Context) -> Result<Exit, Failur
     Ok(Exit::Ok)
 }
 
-async fn import(state: SavedState, context: &Context) -> Result<StateImported, Failure> {
+async fn import(
+    state: SavedState,
+    risks: &AcceptArgs,
+    context: &Context,
+) -> Result<StateImported, Failure> {
     let mut all = StateImported::default();
-    for part in parts(state)? {
+    for mut part in parts(state)? {
+        part.accept = risks.list();
         let imported = context.client.import_state(&part).await?;
         all.services.extend(imported.services);
         all.items += imported.items;

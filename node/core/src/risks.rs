@@ -139,7 +139,6 @@ pub fn assess(
         LazyCell::new(|| cluster.data()),
         LazyCell::new(|| cluster.removed()),
     );
-    let hosts = cluster.hosts();
     for (key, new) in touched
         .iter()
         .filter_map(|key| after.services.get_key_value(key))
@@ -154,11 +153,7 @@ pub fn assess(
             is_unattended: consent.is_unattended,
         };
         let mut risks = writers::risks(cluster, &change);
-        risks.extend(networks::risk(&change));
-        risks.extend(stages::risk(&change));
-        risks.extend(rules::bypassed(&change));
-        risks.extend(filters::opened(&change, &hosts));
-        risks.extend(routes::outdated(&change));
+        risks.extend(of_traffic_and_stages(cluster, &change));
         risks.extend(routes::added(cluster, &change, || &removed));
         let old = match before.services.get(key) {
             Some(old) => Some((key, &*old.spec)),
@@ -188,6 +183,17 @@ pub fn assess(
         found.add(risks, &new.spec, consent);
     }
     Ok(found)
+}
+
+/// The risks that do not depend on the service's predecessor.
+fn of_traffic_and_stages(cluster: &impl Before, change: &Change<'_>) -> Vec<Risk> {
+    let mut risks = Vec::new();
+    risks.extend(networks::risk(change));
+    risks.extend(stages::risk(change));
+    risks.extend(rules::bypassed(change));
+    risks.extend(filters::opened(change, &cluster.hosts()));
+    risks.extend(routes::outdated(change));
+    risks
 }
 
 /// The data of a template is in its instances, so those count too.

@@ -10,7 +10,7 @@ import pytest
 
 from harness import engines
 from harness.checks import run, until
-from harness.hosts import Host, public
+from harness.hosts import Host, output, public
 from harness.images import IMAGE, form
 from harness.options import OPTIONS
 
@@ -94,6 +94,25 @@ def test_takeover_reads_the_host() -> None:
     b.ask("deploy", *project, "--accept", "open-route:db:5432")
     until("the port is open", lambda: reaches(stranger, b))
     assert "DOCKER-USER" in b.ask("status")
+    checks = json.loads(output(a, "doctor", "--json"))
+    assert [check["status"] for check in checks if "DOCKER-USER" in check["detail"]] == ["warn"]
+
+
+def test_every_filter_is_read(host: Host) -> None:
+    """rules of both back ends and both families count, also for an import, and an empty chain asks nothing"""
+    for program in "iptables-nft", "iptables-legacy", "ip6tables-nft", "ip6tables-legacy":
+        host.sh(f"{program} -N DOCKER-USER || true; {program} -I DOCKER-USER -p tcp --dport 5432 -j DROP")
+        host.refuses("DOCKER-USER", "run", "--name", "db", "--publish", "15432:5432", IMAGE, "sh", "-c", SERVE)
+        host.sh(f"{program} -D DOCKER-USER 1")
+    host.compose(json.dumps({"services": {"db": service(SERVE, ports=["5432:5432"])}}))
+
+    (phrase := OPTIONS.work / "phrase").write_text("a long passphrase for a lab")
+    file = ["--passphrase-file", str(phrase), str(OPTIONS.work / "state")]
+    host.ask("state", "export", *file)
+    host.ask("down", "p")
+    host.sh("iptables -I DOCKER-USER -p tcp --dport 5432 -j DROP")
+    host.refuses("--accept open-route", "state", "import", *file)
+    host.ask("state", "import", *file, "--accept", "open-route")
 
 
 @engines.each("docker", "containerd", "podman")
@@ -112,23 +131,25 @@ def test_tools_stop_and_call_containers(engine: str, host: Host) -> None:
         host.docker("stop", "store")
         until("it is known to be stopped", lambda: "docker stop" in host.ask("ps", "--json"))
 
+    def returns_after(verb: str) -> None:
+        began = state(host, "store")["State"]["StartedAt"]
+        host.docker(verb, "store")
+        until(f"it runs after {verb}", lambda: state(host, "store")["State"]["StartedAt"] != began and serves())
+
     deploy("1")
     first = state(host, "store")["Id"]
     stop()
-    words = [OPTIONS.binary, "--host", host.api, "status"]
-    assert "docker stop" in subprocess.run(words, capture_output=True, text=True, check=False).stdout
+    assert "docker stop" in output(host, "status")
     # A whole deploy takes longer than a restart would have.
-    host.ask("run", "--name", "other", "--image", IMAGE, "--", "sleep", "999")
+    host.ask("run", "--name", "other", IMAGE, "sleep", "999")
     host.ask("rm", "other")
     assert not state(host, "store")["State"]["Running"]
     host.docker("start", "store")
     until("it serves after docker start", serves)
     assert host.ask("exec", "p/db", "--", "cat", "/run/secrets/key") == "secret"
 
-    for words in ["kill", "store"], ["restart", "store"]:
-        began = state(host, "store")["State"]["StartedAt"]
-        host.docker(*words)
-        until(f"it runs after {words}", lambda at=began: state(host, "store")["State"]["StartedAt"] != at and serves())
+    returns_after("kill")
+    returns_after("restart")
     stop()
     host.ask("restart", "p/db")
     until("it serves after dunlin restart", serves)
@@ -141,6 +162,16 @@ def test_tools_stop_and_call_containers(engine: str, host: Host) -> None:
     assert host.docker("exec", "store", "sh", "-c", "echo $V").strip() == "2"
     host.ask("down", "p")
     until("the name is free", lambda: "store" not in host.docker("ps", "--all", "--format", "{{.Names}}"))
+
+
+def test_engine_restart_is_no_stop(host: Host) -> None:
+    """a container that its engine has stopped to restart runs again"""
+    host.compose(json.dumps({"services": {"db": service(SERVE, container_name="store", ports=["5432:5432"])}}))
+    pid_file = OPTIONS.work / "a-engine.pid"
+    run("kill", pid_file.read_text())
+    until("the engine has ended", lambda: not pid_file.exists())
+    host.start_engine()
+    until("it serves again", lambda: reaches(host, host) and state(host, "store")["State"]["Running"])
 
 
 def test_engines_log_limit() -> None:

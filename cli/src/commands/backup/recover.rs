@@ -2,6 +2,7 @@
 
 use super::recovery_file::RecoveryFile;
 use crate::commands::operation::patient;
+use crate::commands::sharing::AcceptArgs;
 use crate::commands::status::until_recovered;
 use crate::progress::WaitArgs;
 use clap::Args;
@@ -30,6 +31,9 @@ pub struct RecoverArgs {
     /// The recovery file of `dunlin setup`. The command adds its targets, and ends when the services are up
     #[arg(short, long, value_name = "FILE")]
     pub file: Option<PathBuf>,
+    /// Accepted risks.
+    #[command(flatten)]
+    pub risks: AcceptArgs,
     /// Options for waiting, with --file.
     #[command(flatten)]
     pub wait: WaitArgs,
@@ -84,6 +88,7 @@ async fn recover(args: &RecoverArgs, context: &mut Context) -> Result<Exit, Fail
         id,
         at,
         dry_run: args.dry_run,
+        accept: args.risks.list(),
     };
     let (_input, output) = context.client.recover(&order).await?;
     let recovered: Recovered = answer(output, context).await?;

@@ -394,6 +394,9 @@ pub struct RecoverOrder {
     /// Changes nothing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
+    /// The risks that the caller accepts, separated by commas.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub accept: String,
 }
 
 /// Selects a backup to verify, and a command to run on it.

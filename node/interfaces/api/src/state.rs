@@ -29,6 +29,9 @@ pub struct SavedState {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, BTreeMap<String, String>>))]
     pub plugin_options: BTreeMap<ServiceKey, BTreeMap<String, String>>,
+    /// For an import: the risks that the caller accepts, separated by commas.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub accept: String,
 }
 
 /// A service.

@@ -49,6 +49,7 @@ pub(crate) fn gather(engine: &Engine) -> SavedState {
     });
     let queues = desired.trust.settings.queues();
     SavedState {
+        accept: String::new(),
         services: services.collect(),
         items: items
             .filter(|item| ![BACKUP_TARGETS, RECOVERY].contains(&item.name.namespace()))

@@ -116,7 +116,7 @@ pub(super) async fn recover(
     let mut run = Run {
         listing: &listing,
         server,
-        caller: &caller.clone().going_back(),
+        caller: &caller.accepting(&order.accept, false).going_back(),
         finished: document.finished.clone(),
         held: document.held.clone(),
         is_dry: order.dry_run,
@@ -477,8 +477,12 @@ impl Run<'_> {
             // One refused service must not keep the others away.
             if !is_done && let Err(body) = self.propose_anyway(commands).await {
                 self.report.stopped.retain(|stopped| *stopped != service);
+                let accept = body
+                    .risks()
+                    .map(|all| format!("; `--accept {all}` deploys it"));
+                let accept = accept.unwrap_or_default();
                 self.report.lacking.push(format!(
-                    "service {service} is not deployed: {}",
+                    "service {service} is not deployed: {}{accept}",
                     body.message
                 ));
             } else {

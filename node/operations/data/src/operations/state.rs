@@ -24,6 +24,7 @@ pub async fn export(context: &Data, _call: Call<op::State>) -> Answer<SavedState
 /// Imports the services and items that do not exist yet.
 pub async fn import(context: &Data, call: Call<op::ImportState>) -> Answer<StateImported> {
     let (caller, state) = (call.caller, call.body);
+    let caller = caller.accepting(&state.accept, false);
 
     let desired = context
         .engine
