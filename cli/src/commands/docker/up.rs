@@ -101,7 +101,9 @@ pub(super) async fn run(
     if up.wait || exit != Exit::Ok {
         return Ok(exit);
     }
-    foreground.follow(&shown, context).await
+    let named = select(&all, &up.services, With::Nothing).unwrap_or_default();
+    let named: Vec<ServiceKey> = named.iter().map(|one| one.service.clone()).collect();
+    foreground.follow(&named, &shown, context).await
 }
 
 impl UpArgs {

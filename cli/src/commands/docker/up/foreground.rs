@@ -169,20 +169,24 @@ impl<'a> Foreground<'a> {
         Ok(times.filter(|at| Some(*at) > known).min())
     }
 
-    /// Shows the logs until all programs have ended.
+    /// Shows the logs until the programs of the `named` services have ended.
     pub(super) async fn follow(
         &self,
+        named: &[ServiceKey],
         shown: &[ServiceKey],
         context: &mut Context,
     ) -> Result<Exit, Failure> {
-        if self.have_ended(shown).await {
-            return self.print(shown, false, context).await;
-        }
-        context.out.note("Ctrl-C ends the logs and not the services; `dunlin compose down` removes them. With -d no logs are shown.")?;
-        tokio::select! {
-            ended = self.print(shown, true, context) => ended,
-            () = self.until_ended(shown) => Ok(Exit::Ok),
-        }
+        let exit = if self.have_ended(named).await {
+            self.print(shown, false, context).await?
+        } else {
+            context.out.note("Ctrl-C ends the logs and not the services; `dunlin compose down` removes them. With -d no logs are shown.")?;
+            tokio::select! {
+                ended = self.print(shown, true, context) => ended?,
+                () = self.until_ended(named) => Exit::Ok,
+            }
+        };
+        report(&self.endings(named).await?, context)?;
+        Ok(exit)
     }
 
     async fn have_ended(&self, services: &[ServiceKey]) -> bool {
@@ -229,13 +233,7 @@ impl<'a> Foreground<'a> {
             },
         };
         end::report(&stopped.left, context)?;
-        for ending in &stopped.endings {
-            let name = ending.service.name();
-            let code = ending.code;
-            context
-                .out
-                .note(format!("{name} exited with code {code}"))?;
-        }
+        report(&stopped.endings, context)?;
         Ok(self.args.exit(&stopped.endings))
     }
 
@@ -290,6 +288,14 @@ impl ForegroundArgs {
         let worst = watched.max_by_key(|ending| ending.code != 0);
         worst.map_or(Exit::Command(TERMINATED), Ending::exit)
     }
+}
+
+fn report(endings: &[Ending], context: &mut Context) -> Result<(), Failure> {
+    for Ending { service, code, .. } in endings {
+        let text = format!("{} exited with code {code}", service.name());
+        context.out.note(text)?;
+    }
+    Ok(())
 }
 
 pub(super) fn is_named(service: &ServiceKey, name: &str) -> bool {
