@@ -48,7 +48,7 @@ pub struct UpArgs {
     /// Leave out the dependencies of the named services
     #[arg(long, requires = "services")]
     pub no_deps: bool,
-    /// Also replace the containers of services that have not changed, and run their `pre_start` again
+    /// Also replace the containers of services that have not changed, and run their `pre_start` and the jobs that they wait for again
     #[arg(long)]
     pub force_recreate: bool,
     /// Only start the services that are deployed already, even if they have changed
