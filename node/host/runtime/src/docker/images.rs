@@ -36,6 +36,7 @@ use registry::Refusal;
 use sweep::Brought;
 use tags::Sightings;
 use transfers::{Transfer, Transfers};
+use uploads::Uploads;
 
 mod access;
 mod ask;
@@ -54,6 +55,7 @@ mod registry;
 mod sweep;
 mod tags;
 mod transfers;
+mod uploads;
 
 pub use check::Verdict;
 pub use disks::ImageDisk;
@@ -88,6 +90,7 @@ pub(super) struct Images {
     sightings: Sightings,
     lending: Lending,
     transfers: Transfers,
+    uploads: Uploads,
     /// Notified when a replica takes an image, which may be a new one.
     used: Notify,
 }
@@ -107,6 +110,7 @@ impl Images {
             sightings: Sightings::read(&config.data_dir),
             lending: Lending::new(config.images.rate),
             transfers: Transfers::default(),
+            uploads: Uploads::default(),
             used: Notify::new(),
         }
     }
@@ -315,11 +319,11 @@ impl Inner {
         image: &str,
     ) -> Result<Image, StartError> {
         // Another replica may have fetched it meanwhile.
-        if let Some(here) = self.here(engine, workload, image).await? {
-            return Ok(here);
-        }
         let here = self.images.find(engine, image).await;
-        let here = here.map_err(|error| refused("inspect the image of", &error))?;
+        let here = match here.map_err(|error| refused("inspect the image of", &error))? {
+            Some(here) if !asks_registry(workload, image) => return Ok(here),
+            here => here,
+        };
         if here.is_none() && options::pull_policy(&workload.spec) == Some(PullPolicy::Never) {
             return Err(StartError::permanent(format!(
                 "image '{}' is not on this node, and its pull policy is 'never'",
@@ -494,14 +498,18 @@ impl Inner {
         workload: &Workload,
         image: &str,
     ) -> Result<Option<Image>, StartError> {
-        // An image that is pinned by digest never changes.
-        let is_named = ImageRef::new(image).digest.is_some();
-        if !is_named && options::pull_policy(&workload.spec) == Some(PullPolicy::Always) {
+        if asks_registry(workload, image) {
             return Ok(None);
         }
         let found = self.images.find(engine, image).await;
         found.map_err(|error| refused("inspect the image of", &error))
     }
+}
+
+/// Whether each start of a replica asks for the newest image. One that is pinned by digest never changes.
+fn asks_registry(workload: &Workload, image: &str) -> bool {
+    ImageRef::new(image).digest.is_none()
+        && options::pull_policy(&workload.spec) == Some(PullPolicy::Always)
 }
 
 /// Reports that a start is delayed because its image is being fetched.

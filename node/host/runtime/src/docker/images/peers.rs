@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bollard::query_parameters::{ExportImageOptions, ImportImageOptions};
@@ -24,6 +24,7 @@ use super::Piles;
 use super::elsewhere::Description;
 use super::permits::Permission;
 use super::registry::Refusal;
+use super::uploads::{Archive, Purpose};
 use super::{Image, Images, borrow, find, sweep, with_tag};
 use crate::registry::Access;
 
@@ -146,6 +147,16 @@ impl DockerRuntime {
         let engine = self.inner.client().ok_or(NotLent::No)?;
         let images = &self.inner.images;
         let (here, private) = images.for_namespace(&engine, image, namespace).await?;
+        let purpose = Purpose {
+            image: here.id().to_owned(),
+            namespace: namespace.to_owned(),
+            omitted: there.count(here.layers()),
+        };
+        if let Some(pieces) = images.uploads.find(&purpose) {
+            let archive = rest(stream::iter(pieces).map(Ok), after);
+            let pieces = images.lending.paced(archive).boxed();
+            return Ok(Lent { private, pieces });
+        }
         let place = Arc::clone(&images.lending.places).try_acquire_owned();
         let place = place.map_err(|_none| NotLent::Busy)?;
         let spared = images.spared(&engine, &here, there).await;
@@ -306,9 +317,18 @@ impl Images {
         pieces: BoxStream<'static, io::Result<Bytes>>,
         namespace: &str,
     ) -> Result<(), Refusal> {
-        let here = self.piles_for(engine, namespace).await.unwrap_or_default();
-        let before = sweep::ids(engine).await;
-        let seen = load(engine, pieces, Some(here)).await?;
+        let (here, before) = tokio::join!(self.piles_for(engine, namespace), sweep::ids(engine));
+        let here = here.unwrap_or_default();
+        let archive = Arc::new(Mutex::new(Archive::default()));
+        let copy = Arc::clone(&archive);
+        let pieces = pieces.inspect(move |piece| {
+            copy.lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .add(piece);
+        });
+        let seen = load(engine, pieces.boxed(), Some(here.clone())).await?;
+        let archive = std::mem::take(&mut *archive.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut archive = Some(archive).filter(|_| seen.lacks && seen.images.len() == 1);
         let after = sweep::ids(engine).await;
         // Other programs may have created images in the meantime.
         let (before, after) = before.zip(after).unwrap_or_default();
@@ -331,6 +351,14 @@ impl Images {
             }
             if seen.lacks && !find::is_whole(engine, &image).await {
                 return Err(Refusal::transient(LACKS));
+            }
+            if let Some(archive) = archive.take() {
+                let purpose = Purpose {
+                    image: id.clone(),
+                    namespace: namespace.to_owned(),
+                    omitted: here.count(image.layers()),
+                };
+                self.uploads.keep(purpose, archive);
             }
         }
         Ok(())

@@ -213,6 +213,7 @@ impl DockerRuntime {
     ) -> Result<Vec<StoredImage>, Trouble> {
         let engine = self.inner.client().ok_or(super::NO_ENGINE)?;
         let images = &self.inner.images;
+        images.uploads.clear();
         let ImageSettings {
             keep: usual, full, ..
         } = images.settings;
