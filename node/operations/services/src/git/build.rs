@@ -3,6 +3,7 @@
 use super::log::Log;
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::ptr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -98,6 +99,20 @@ pub(super) async fn all(
     let tags = Vec::from_iter(orders.iter().map(|order| order.tag.as_str()));
     let _absent = ask(builder.docker().arg("rmi").args(tags)).await;
     built
+}
+
+impl BuildOrder {
+    /// Whether two builds differ only in their tags. Mounted files belong to one service.
+    fn makes_same_as(&self, other: &Self) -> bool {
+        let is_same = |(own, others): (&String, &String)| {
+            own == others || (*own == self.tag && *others == other.tag)
+        };
+        self.mounts.is_empty()
+            && other.mounts.is_empty()
+            && self.input == other.input
+            && self.words.len() == other.words.len()
+            && self.words.iter().zip(&other.words).all(is_same)
+    }
 }
 
 /// Docker's configuration with the namespace's logins.
@@ -265,7 +280,13 @@ impl Builder<'_> {
         .join("\n"))
     }
 
-    async fn build(&self, order: &BuildOrder, log: &Log) -> Answer<Built> {
+    /// Gives the order's tag to its image. Services with the same build share the first one's.
+    async fn make(&self, order: &BuildOrder, log: &Log) -> Answer<()> {
+        let mut earlier = self.orders.iter().take_while(|one| !ptr::eq(*one, order));
+        if let Some(same) = earlier.find(|one| one.makes_same_as(order)) {
+            let tagged = ask(self.docker().args(["tag", "--", &same.tag, &order.tag])).await;
+            return tagged.map(drop).map_err(refused);
+        }
         let name = order.service.name();
         self.admit(order).await?;
         log.line(format!("building {name}"));
@@ -289,6 +310,12 @@ impl Builder<'_> {
                 "the build of {name} has failed; nothing was changed{hint}"
             )));
         }
+        Ok(())
+    }
+
+    async fn build(&self, order: &BuildOrder, log: &Log) -> Answer<Built> {
+        let name = order.service.name();
+        self.make(order, log).await?;
         let shown = ask(self.docker().args(["image", "inspect", &order.tag]))
             .await
             .map_err(refused)?;
