@@ -69,9 +69,9 @@ class Shop:
             program = [OPTIONS.binary, f"--host={host.api}"]
         return self.call(host, *program, *words.split(), fails=fails)
 
-    def build(self, host: Host, version: str) -> None:
+    def build(self, host: Host, version: str, tag: str = TAG) -> None:
         self.edit(version)
-        self.call(host, "docker", "build", "--tag", TAG, ".")
+        self.call(host, "docker", "build", "--tag", tag, ".")
 
     def publish(self, version: str) -> None:
         self.build(self.laptop, version)
@@ -122,6 +122,16 @@ def test_pulled_tag(engine: str) -> None:
         shop.build(b, version)
         shop.deploys(b, "", version)
     shop.deploys(a, "", "own")
+
+    # No registry knows this tag, so a node answers with its own build when it is asked for the newest.
+    unpushed = TAG.replace("latest", "unpushed")
+    shop.write(web={"image": unpushed, "pull_policy": "always"})
+    for host in a, b:
+        shop.build(host, host.name, unpushed)
+        shop.deploys(host, "", host.name)
+    a.ask("-n", "shop", "restart", "web")
+    assert a.ask("-n", "shop", "exec", "web", "cat", "/version") == "b"
+    shop.deploys(a, "", "b")
 
 
 @pytest.mark.long

@@ -19,8 +19,9 @@ use dunlin_state::model::{ImageRef, ServiceKey};
 
 pub(in crate::commands) use self::local::LocalImage;
 use self::origin::{Origin, Running};
-use self::survey::{Survey, ask, question};
+use self::survey::{Survey, question};
 use super::file::{self, FileArgs};
+use super::images::ask;
 use crate::context::Context;
 use crate::failure::Failure;
 
@@ -248,25 +249,28 @@ async fn give(
     context: &mut Context,
 ) -> Result<Vec<Built>, Failure> {
     let namespace = &project.namespace;
-    let tag_of = |user: &ProjectService| tagged(&name_of(project, user), &local.content);
-    let tags: BTreeSet<String> = users.iter().map(|user| tag_of(user)).collect();
-    local.tag(tags.iter()).await?;
+    let tag_of = |user: &&ProjectService| tagged(&name_of(project, user), &local.content);
+    let tags: Vec<String> = users.iter().map(tag_of).collect();
+    local.tag(&tags.iter().collect()).await?;
     let running = |user: &ProjectService| {
         let deployed = survey.deployed(user);
         deployed.filter(|one| one.digest.as_ref().is_some_and(|digest| local.is(digest)))
     };
-    let first = tag_of(users[0]);
-    let question = ImageQuestion {
-        known: users.iter().find_map(|user| running(user)?.digest),
-        ..by_content(&first, local)
-    };
-    if ask(question, namespace, context).await?.digest.is_none() {
-        context.out.note(format!("sending {first} to the node"))?;
+    let known = users.iter().find_map(|user| running(user)?.digest);
+    let questions = tags.iter().map(|tag| ImageQuestion {
+        known: known.clone(),
+        ..by_content(tag, local)
+    });
+    let questions: Vec<ImageQuestion> = questions.collect();
+    let mut found = ask(namespace, questions.clone(), context).await?;
+    if found.iter().any(|one| one.digest.is_none()) {
+        let text = format!("sending {} to the node", tags[0]);
+        context.out.note(text)?;
         local.send(namespace, context).await?;
+        found = ask(namespace, questions, context).await?;
     }
-    let mut given = Vec::new();
-    for user in users {
-        let mut image = tag_of(user);
+    let given = users.iter().zip(tags).zip(found);
+    let given = given.map(|((user, mut image), found)| {
         // A service that runs this very image keeps its name for it, and so its replicas.
         let digest = match running(user) {
             Some(deployed) => {
@@ -275,27 +279,17 @@ async fn give(
                 }
                 deployed.digest
             }
-            None => Some(digest_on_node(&image, local, namespace, context).await?),
+            // If the node does not confirm the content, the engine's id still names the image.
+            None => found.digest.or_else(|| Some(local.by_id())),
         };
-        given.push(Built::Image {
+        Built::Image {
             image,
             digest,
             node: None,
             arch: local.arch.clone(),
-        });
-    }
-    Ok(given)
-}
-
-async fn digest_on_node(
-    image: &str,
-    local: &LocalImage,
-    namespace: &str,
-    context: &Context,
-) -> Result<String, Failure> {
-    let found = ask(by_content(image, local), namespace, context).await?;
-    // If the node does not confirm the content, the engine's id still names the image.
-    Ok(found.digest.unwrap_or_else(|| local.by_id()))
+        }
+    });
+    Ok(given.collect())
 }
 
 /// An image arrives on a node without its tags.

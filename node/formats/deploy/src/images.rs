@@ -80,7 +80,9 @@ impl<'f> Lookups<'f> {
             digest: digest.clone(),
             answer,
         };
-        let newest = answer.digest.as_ref().filter(|_| want.newest);
+        // Where the registry fails, the node answers with its own build, which may be an old one.
+        let is_newest = want.newest && !answer.local;
+        let newest = answer.digest.as_ref().filter(|_| is_newest);
         if let Some(digest) = newest.or(want.pushed.as_ref()) {
             return Some(content(digest, answer));
         }
@@ -98,11 +100,12 @@ impl<'f> Lookups<'f> {
             ..on_node(&answer.image)
         };
         let newer = self.ask(question, facts)?;
-        self.notes.extend(newer.skipped.iter().map(|reason| {
-            format!(
-                "{reason}, so it keeps its image; pull or build the tag again to deploy that one"
-            )
-        }));
+        if let Some(reason) = &newer.skipped {
+            let name = known.service.name();
+            self.notes.push(format!(
+                "{name} keeps its image, since {reason}; pull or build the tag again to deploy it"
+            ));
+        }
         Some(content(
             newer.digest.as_ref().unwrap_or(&known.digest),
             newer,

@@ -142,17 +142,13 @@ pub(crate) async fn weigh(
     if is_newer {
         return Some(());
     }
-    let name = key.name();
     if service.rejected.contains(&digest) {
         answer.skipped = Some(format!(
-            "{name} was rolled back from the image that {image} names on {}",
+            "the image that {image} names on {} was rolled back",
             context.name
         ));
     } else if answer.local && age == Age::Older {
-        answer.skipped = Some(format!(
-            "{name} got its image after {image} was built on {}",
-            context.name
-        ));
+        answer.skipped = Some(format!("the build of {image} on {} is older", context.name));
     }
     answer.local = running.starts_with(ImageRef::LOCAL);
     answer.digest = Some(running.to_owned());

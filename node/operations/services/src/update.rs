@@ -324,7 +324,15 @@ async fn renew(
     {
         return Ok(None);
     }
-    let newest = look_up(context, key, spec, ImageLook::RegistryFirst).await?;
+    let mut newest = look_up(context, key, spec, ImageLook::RegistryFirst).await?;
+    if newest.local {
+        // This node's build may be older than the one that runs.
+        let question = ImageQuestion {
+            updates_of: Some(key.name().to_owned()),
+            ..question(spec, ImageLook::Node)
+        };
+        newest = ask(context, key, question).await?;
+    }
     let keeps = |reason: String| {
         let text = format!("{key} keeps its image, since {reason}");
         match is_required {
@@ -332,6 +340,9 @@ async fn renew(
             false => Ok(Some(text)),
         }
     };
+    if let Some(reason) = newest.skipped {
+        return keeps(reason);
+    }
     let Some(digest) = newest.digest else {
         let reason = newest.reason.unwrap_or_default();
         return keeps(format!("the present content of {tag} is unknown: {reason}"));
@@ -363,12 +374,23 @@ async fn look_up(
     spec: &ServiceSpec,
     look: ImageLook,
 ) -> Answer<ImageContent> {
-    let question = ImageQuestion {
+    ask(context, key, question(spec, look)).await
+}
+
+fn question(spec: &ServiceSpec, look: ImageLook) -> ImageQuestion {
+    ImageQuestion {
         image: ImageRef::shown(&spec.image).to_owned(),
         look,
         known: ImageRef::new(&spec.image).digest.map(str::to_owned),
         updates_of: None,
-    };
+    }
+}
+
+async fn ask(
+    context: &Services,
+    key: &ServiceKey,
+    question: ImageQuestion,
+) -> Answer<ImageContent> {
     let mut answers = look_up_all(&context.images, key.namespace(), vec![question]).await?;
     Ok(answers.pop().unwrap_or_default())
 }

@@ -1,5 +1,6 @@
 //! The engine of this machine's `docker` command.
 
+use std::collections::BTreeSet;
 use std::process::Stdio;
 
 use dunlin_compose::Build;
@@ -65,9 +66,10 @@ impl LocalImage {
     }
 
     /// Gives the image those of these tags that it lacks.
-    pub(super) async fn tag(&self, tags: impl Iterator<Item = &String>) -> Result<(), Failure> {
-        let lacking =
-            tags.filter(|tag| !self.tags.iter().any(|own| ImageRef::is_same_tag(own, tag)));
+    pub(super) async fn tag(&self, tags: &BTreeSet<&String>) -> Result<(), Failure> {
+        let lacking = tags
+            .iter()
+            .filter(|tag| !self.tags.iter().any(|own| ImageRef::is_same_tag(own, tag)));
         let started: Vec<_> = lacking.map(|tag| start(&["tag", &self.id, tag])).collect();
         for child in started {
             output(child?).await?;

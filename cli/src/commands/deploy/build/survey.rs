@@ -72,7 +72,8 @@ impl<'p> Survey<'p> {
                 service: part.map_or(&one.key, |part| &part.of).clone(),
                 image: ImageRef::shown(image).to_owned(),
                 digest: ImageRef::new(image).digest.map(str::to_owned),
-                running: running(image, &name)?,
+                running: running(image, &name)
+                    .filter(|running| service.written.has_image || *running == Running::Built)?,
             })
         })
     }
@@ -153,9 +154,12 @@ impl<'p> Survey<'p> {
         situation.is_newer_on_node = on_node.digest.is_some() && on_node.digest != deployed.digest;
         let runs = deployed.digest.as_deref().unwrap_or_default();
         let other = local.filter(|local| !local.is(runs));
-        let came = other.and_then(|other| other.times.tagged.max(other.times.created));
-        // Ages are compared, since this machine's clock may differ from the cluster's.
-        let age = came.and_then(|at| context.out.now().checked_sub(at));
+        // Ages are compared, since this machine's clock may differ from the cluster's. Only an engine's clock can be
+        // slightly ahead; a time of creation in the future is made up.
+        let now = context.out.now();
+        let times = other.map(|other| other.times).unwrap_or_default();
+        let came = times.tagged.max(times.created.filter(|at| *at <= now));
+        let age = came.map(|at| now.saturating_sub(at));
         let is_later = age.zip(on_node.deployed_for_ms).is_some_and(|(a, b)| a < b);
         // If the node shares this machine's engine, it knows more.
         let is_the_nodes = other.zip(on_node.digest.as_ref());
@@ -258,7 +262,7 @@ async fn newer_on_node(
     ask(question, deployed.service.namespace(), context).await
 }
 
-pub(super) async fn ask(
+async fn ask(
     question: ImageQuestion,
     namespace: &str,
     context: &Context,
