@@ -331,8 +331,8 @@ mod tests {
             ("dunlin pull nginx", "there is no `dunlin pull`"),
             ("dunlin -n shop top web", "dunlin stats"),
             (
-                "dunlin compose -f x.yaml pull",
-                "there is no `dunlin compose pull`",
+                "dunlin compose -f x.yaml push",
+                "there is no `dunlin compose push`",
             ),
         ] {
             let words = line(text);

@@ -37,7 +37,7 @@ fn cluster() -> Snapshot {
     }
 }
 
-/// Decides with the answers of a registry that has every image.
+/// Decides with the answers of a registry that has every image, and of a node whose copy is no newer than a service's.
 fn with(
     project: &Project,
     options: &Options,
@@ -50,9 +50,10 @@ fn with(
             other => return other,
         };
         let answers = lookup.questions.into_iter().map(|question| {
+            let runs = question.updates_of.as_ref().and(question.known.clone());
             let answer = ImageContent {
                 image: question.image.clone(),
-                digest: Some("sha256:11".to_owned()),
+                digest: runs.or(Some("sha256:11".to_owned())),
                 ..ImageContent::default()
             };
             (question, Some(answer))
@@ -425,6 +426,14 @@ fn a_command_is_a_job_beside_its_service() {
     assert_eq!(names(services), ["db-run-000001"]);
     assert_eq!((decided.orphans.len(), decided.stops.len()), (0, 0));
     assert!(spec(&decided, "db-run-000001").job.is_some());
+    // The job has the image of its service, and not the node's old copy of the tag.
+    let mut then = then;
+    let updated = "postgres:latest@sha256:22";
+    let mut services = then.services.iter_mut();
+    let db = services.find(|one| one.service.name() == "db").unwrap();
+    db.spec.image = updated.to_owned();
+    let decided = with(&shop(SHOP), &options, Facts::default(), &then).unwrap();
+    assert_eq!(spec(&decided, "db-run-000001").image, updated);
 }
 
 #[test]
