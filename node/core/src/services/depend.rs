@@ -124,6 +124,10 @@ impl<'a> Gate<'a> {
             .dependency(service)
             .or_else(|| before_deploy(service))?;
         let claims = self.cluster.all_claims(key);
+        // A rollback is the way out of a failure, which may be that of a dependency.
+        if service.rollout.is_rollback && !claims.is_empty() {
+            return None;
+        }
         let mut past = claims
             .iter()
             .filter(|(_, c)| c.revision == service.revision);

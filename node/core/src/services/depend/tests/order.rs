@@ -172,6 +172,22 @@ fn a_restart_does_not_wait_for_the_update_of_its_dependency() {
 }
 
 #[test]
+fn a_rollback_does_not_wait() {
+    let mut cluster = shop(2, 1);
+    apply(&mut cluster, &[deploy("worker", worker("2"), 1)]);
+    run_steered(&mut cluster, 20);
+    let stop = Command::SetRunning {
+        service: key("web"),
+        running: false,
+    };
+    let back = steer("worker", RolloutChange::Rollback { reason: None });
+    apply(&mut cluster, &[stop, back]);
+    run_steered(&mut cluster, 10);
+    assert!(cluster.desired.services[&key("worker")].rollout.is_rollback);
+    assert!(cluster.is_exact("worker"));
+}
+
+#[test]
 fn an_update_fails_only_when_its_check_has_used_up_its_retries() {
     let has_failed = |cluster: &TestCluster| {
         let mut claims = cluster.claims();
