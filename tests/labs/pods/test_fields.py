@@ -318,7 +318,7 @@ def test_field_ingresses() -> None:
         with ThreadPoolExecutor(count) as pool:
             return set(pool.map(status, [url] * count))
 
-    answers = {"plain": "200", "absent": "404", "secure": "200", "both": "200", "tls": "redirect"}
+    answers = {"plain": "200", "absent": "404", "secure": "200", "stated": "200", "both": "200", "tls": "redirect"}
     answers |= {"paths/exact": "200", "paths/exact/x": "404", "paths/prefix/x": "200", "paths/prefixed": "404"}
     encrypted = "forced", "entry", "router", "resolver", "redirect"
     listed = "listed", "allow", "white"

@@ -4,7 +4,8 @@
     ports: [{name: http, containerPort: 80}]}]}}}}
 ---
 {apiVersion: v1, kind: Service, metadata: {name: web},
-  spec: {selector: {app: web}, ports: [{name: clear, port: 8, targetPort: http}, {name: secure, port: 443}]}}
+  spec: {selector: {app: web}, ports: [{name: clear, port: 8, targetPort: http}, {name: secure, port: 443},
+    {name: stated, port: 9, targetPort: 443, appProtocol: https}]}}
 ---
 {apiVersion: v1, kind: Secret, metadata: {name: tls}, type: kubernetes.io/tls, data: {tls.crt: CERTIFICATE, tls.key: KEY}}
 ---
@@ -29,6 +30,9 @@
 ---
 {apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: secure, annotations: {nginx.ingress.kubernetes.io/backend-protocol: HTTPS}},
   spec: {rules: [{host: secure.localhost, http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 443}}}}]}}]}}
+---
+{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: stated},
+  spec: {rules: [{host: stated.localhost, http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 9}}}}]}}]}}
 ---
 {apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: listed, annotations: {nginx.ingress.kubernetes.io/whitelist-source-range: CLIENT/32}},
   spec: {rules: [{host: listed.localhost, http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 8}}}}]}}]}}
