@@ -127,7 +127,7 @@ fn what_needs_another_one_stops_before_it() {
 #[test]
 fn containers_are_read_as_docker_shows_them() {
     let text = r#"[
-        {"Id": "1", "State": {"Running": true}, "HostConfig": {"RestartPolicy": {"Name": "on-failure", "MaximumRetryCount": 3}},
+        {"Id": "1", "Name": "/shop-db-2", "State": {"Running": true}, "HostConfig": {"RestartPolicy": {"Name": "on-failure", "MaximumRetryCount": 3}},
          "Config": {"Labels": {"com.docker.compose.service": "db", "com.docker.compose.container-number": "2"}},
          "Mounts": [{"Type": "volume", "Name": "v", "Destination": "/data/"}, {"Type": "bind", "Source": "/x", "Destination": "/y"}]},
         {"Id": "2", "State": {"Running": false}, "HostConfig": {"RestartPolicy": {"Name": "no", "MaximumRetryCount": 0}},

@@ -1,5 +1,5 @@
 use dunlin_state::desired::{Command, HistoryEntry, RemovedService, preview};
-use dunlin_state::model::{Consent, HeldVolume};
+use dunlin_state::model::{Consent, Constraint, HeldVolume};
 use serde_json::{Value, json};
 
 use super::*;
@@ -70,6 +70,8 @@ fn a_change_that_opens_a_filtered_port_is_refused() {
     let listed = json!({"ports": open["ports"], "traffic": {"allow": ["192.0.2.7"]}});
     let udp = json!({"ports": [{"published": 5432, "target": 5432, "protocol": "udp"}]});
     let own = |constraints: &[&str]| {
+        let parsed = constraints.iter().map(|text| text.parse().unwrap());
+        let constraints: Vec<Constraint> = parsed.collect();
         let ports = json!([{"published": 5432, "target": 5432, "publish_mode": "host"}]);
         json!({"ports": ports, "placement": {"constraints": constraints}})
     };

@@ -4,7 +4,7 @@
 
 use dunlin_api::{ImageContent, Snapshot};
 use dunlin_compose::RegularFile;
-use dunlin_state::model::{ItemKind, ServiceSpec, VolumeMount};
+use dunlin_state::model::{ContainerOptions, ItemKind, ServiceSpec, VolumeMount};
 
 use super::{id, known_service, node, read, volume};
 use crate::{Deployment, Facts, OnDisk, Options, Pull, Refusal, Undecided, decide};
@@ -40,6 +40,11 @@ fn decided(
     let mut nodes = vec![node("n1"), node("n6")];
     nodes[0].labels.insert("disk".to_owned(), "ssd".to_owned());
     nodes[1].this = true;
+    for node in &mut nodes {
+        let mark = ContainerOptions::FACT.to_owned();
+        let devices = &mut node.facts.devices;
+        devices.insert(mark, ContainerOptions::GENERATION);
+    }
     let services = before.iter().map(|(name, spec, on)| {
         let mut known = known_service(&format!("p/{name}"), spec.clone());
         known.nodes.extend(
