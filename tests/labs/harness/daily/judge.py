@@ -11,7 +11,7 @@ from harness.registry import Registry
 
 from .draw import Step, draw
 from .project import BASE, REGISTRY, REGISTRY_PORT
-from .sides import Answers, Compose, Dunlin, Result
+from .sides import Answers, Compose, Dunlin, Result, has_failed
 from .streams import difference, marked
 
 MOST_REFUSED = 1 / 20
@@ -79,17 +79,12 @@ def require_same_result(step: Step, expected: Result, seen: Result) -> None:
     assert seen.returncode == expected.returncode, codes
 
 
-def has_failed(result: Result) -> bool:
-    """Whether the command itself has failed, and not a program that it has run."""
-    return bool(result.returncode) and not marked(result.stdout + result.stderr)
-
-
 def take(step: Step, before: Answers, compose: Compose, dunlin: Dunlin, record: Record) -> Answers | None:
     """Returns what serves after the step, or `None` if the sides have parted because Dunlin has changed nothing."""
     revisions = dunlin.revisions()
     expected, seen = at_once(lambda: compose.take(step), lambda: dunlin.take(step))
     record.transcript += [f"--- Compose\n{compose.said}", f"--- Dunlin\n{dunlin.said}"]
-    record.taken[step.kind] += 1
+    record.taken[f"{step.kind} that fails under Compose" if has_failed(expected) else step.kind] += 1
     after = compose.answers(step.project)
     if has_failed(seen):
         problem = "the command failed after it had changed something"

@@ -21,6 +21,7 @@ Result = subprocess.CompletedProcess[bytes]
 
 # The progress of builds and pulls, which would bury a failure's story.
 PROGRESS = re.compile(r"\s*(--->|Step \d|Removing interm|Sending build|Successfully built|#\d|[0-9a-f]{12}\b|$)")
+BUILD_ATTEMPTS = 10
 
 
 @dataclass(frozen=True)
@@ -58,6 +59,11 @@ def ask(host: Host, port: int, service: Service) -> Answer | None:
     if not service.waits:
         return Answer(code, None, None)
     return Answer(code, get(host, port, name, "/schema"), get(host, port, name, "/schema-at-start"))
+
+
+def has_failed(result: Result) -> bool:
+    """Whether the command itself has failed, and not a program that it has run."""
+    return bool(result.returncode) and not marked(result.stdout + result.stderr)
 
 
 def messages(output: bytes) -> list[str]:
@@ -116,6 +122,14 @@ class Compose(Side):
         if step.kind == "up" and not can_pull and not {"--build", "--no-build"} & set(words):
             words.insert(words.index("up") + 1, "--build")
         return [self.program, *words]
+
+    def take(self, step: Step) -> Result:
+        # With containerd's image store, Compose's parallel builds of one tag collide before a container has changed.
+        for _ in range(BUILD_ATTEMPTS):
+            done = super().take(step)
+            if not has_failed(done) or b'": already exists' not in done.stderr:
+                break
+        return done
 
     def answers(self, project: Project) -> Answers:
         """Compose has no proxy, so a route's answer is that of the file's service with this route."""
