@@ -137,6 +137,20 @@ def test_files(host: Host, place: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.docker
+def test_first_deploy_from_elsewhere(host: Host) -> None:
+    """the first run has the files of a checkout that is neither in git nor the project's home"""
+    os.chdir(checkout("laptop"))
+    os.environ["VERSION"] = "1"
+    home = OPTIONS.work / "srv"
+    Path("compose.yaml").write_text(f"{SHOP}x-dunlin: {{home: {home}}}\n")
+    for _ in range(2):
+        host.ask("deploy")
+        runs = (home / "migrations/runs").read_text()
+        require(runs == "1.sql\n", f"the job has run with {runs!r}")
+
+
+@pytest.mark.long
+@pytest.mark.docker
 def test_followed_tag() -> None:
     """a new image of a followed tag migrates with that image before its replica starts"""
     host = public("one")
