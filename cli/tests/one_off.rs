@@ -54,6 +54,9 @@ fn a_run_needs_no_checkout_and_makes_no_version() {
     with_text(&node, Some(COMPOSE), &PRINT).expect(0, &["v2", "the deployed value of VERSION"]);
     let with_env_file = COMPOSE.replace("depends_on: [db]", "env_file: .env");
     with_text(&node, Some(&with_env_file), &PRINT).expect(0, &["v2", "like the deployed web"]);
+    let with_secret = COMPOSE.replace("depends_on: [db]", "secrets: [key]");
+    let with_secret = with_secret.replace("$N", "3") + "secrets: {key: {file: key.txt}}";
+    with_text(&node, Some(&with_secret), &PRINT).expect(0, &["v2", "like the deployed web"]);
     node.ask(&["rollback", "p/web"]).expect(0, &[]);
     with(&node, None, &PRINT).expect(0, &["v1"]);
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use dunlin_api::{ServiceQuery, SnapshotQuery};
-use dunlin_state::model::ServiceKey;
+use dunlin_api::{JobQuery, ServiceQuery, SnapshotQuery};
+use dunlin_state::model::{RunId, ServiceKey};
 
 use super::Context;
 use crate::failure::Failure;
@@ -140,7 +140,24 @@ impl Context {
                 return Ok((self.service(set).await?, Some(number.to_owned())));
             }
         }
-        Ok((self.service(name).await?, slot.map(str::to_owned)))
+        let service = self.service(name).await?;
+        let service = self.run_of(service).await;
+        Ok((service, slot.map(str::to_owned)))
+    }
+
+    /// The replica of a one-off job belongs to the job's only run. Any other service stands for itself.
+    async fn run_of(&self, service: ServiceKey) -> ServiceKey {
+        if !service.is_one_off() {
+            return service;
+        }
+        let mut jobs = self
+            .client
+            .jobs(&JobQuery::of(&service))
+            .await
+            .unwrap_or_default();
+        let run = jobs.pop().and_then(|mut job| job.runs.pop());
+        let run = run.and_then(|run| run.run.parse::<RunId>().ok());
+        run.and_then(|run| run.service(&service)).unwrap_or(service)
     }
 
     /// The full names of the services whose replicas have these labels.

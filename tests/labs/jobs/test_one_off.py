@@ -110,9 +110,9 @@ def test_streams(engine: str) -> None:
         done = shop.call(*verb, "app", "sh", "-c", "echo -n $DUNLIN_NODE >&2; cat; exit 7", stdin=DUMP)
         assert (done.returncode, done.stderr, len(done.stdout)) == (7, b"far", len(DUMP))
         assert done.stdout == DUMP
-        # The program leaves most of its input unread. Podman may then break the connection, which must not pass as success.
+        # Most of this input stays unread. Podman may then break the connection, which must not pass as success.
         done = shop.call(*verb, "app", "head", "-c", "5", stdin=DUMP)
-        is_broken = "podman" in engine and done.returncode != 0 and b"connection reset" in done.stderr.lower()
+        is_broken = "podman" in engine and done.returncode != 0 and b"unixpacket" in done.stderr
         assert is_broken or (done.returncode, done.stdout) == (0, DUMP[:5]), done.stderr
         on_terminal(shop, verb)
     assert shop.call(*RUN, "--interactive=false", "app", "cat", stdin=b"unread").stdout == b""
@@ -158,7 +158,7 @@ def test_slow_reader(engine: str) -> None:
 
 
 def test_broken_streams() -> None:
-    """a run whose client, daemon or host is lost fails, is stopped, never runs again, and leaves nothing"""
+    """a run whose client, daemon, engine or host is lost fails, is stopped, never runs again, and leaves nothing"""
     speed_up(10)
     shop = project()
 
@@ -193,6 +193,11 @@ def test_broken_streams() -> None:
     fails(client)
 
     assert shop.call(*RUN, "app", "cat", "/data/ran").stdout.split() == [b"removed", b"asked", b"far", b"away"]
+
+    # The output ends with the engine, while the program goes on and succeeds.
+    client = shop.begin("echo; sleep 3; echo the rest")
+    os.kill(int((OPTIONS.work / "far-engine.pid").read_text()), signal.SIGKILL)
+    assert client.wait(HUNG) != 0
 
 
 @pytest.mark.also("upgrade")
@@ -232,8 +237,11 @@ def test_flags(host: Host) -> None:
     assert (folder / "out/copy").read_text() == "A=file\nB=file\n"
     assert said(*plain, "-v", ".:/here", "app", "cat", "/here/out/copy") == "A=file\nB=file\n"
 
-    said("-d", "-l", "mark=1", "app", "9999")
-    until("the container has the label", lambda: host.docker("ps", "--quiet", "--filter", "label=mark=1"))
+    job = said(*plain, "-d", "-l", "mark=1", "app", "httpd", "-f", "-h", "/bin").strip()
+    until("the job can be entered", lambda: host.ask("exec", job, "sh", "-c", "echo entered"))
+    assert host.docker("ps", "--quiet", "--filter", "label=mark=1")
+    host.spawn("forward", OPTIONS.binary, "--host", host.api, "port-forward", job, "82:80")
+    until("its port answers", lambda: host.sh("busybox wget -q -O /dev/null http://127.0.0.1:82/sh && echo ok"))
     for flag in "--name=x", "--use-aliases", "--remove-orphans", "--publish=82:80":
         assert b"is not supported" in shop.call("run", flag, "app").stderr
     assert b"cannot publish" in shop.call("run", "--service-ports", "app").stderr

@@ -98,7 +98,7 @@ fn alter(
     }
     if spec.ports.iter().any(|port| port.published.is_some()) {
         return Err(Refusal::of_request(format!(
-            "a run is a job, and cannot publish the ports of {service}; leave out --service-ports, or deploy the service"
+            "a run is a job, and cannot publish the ports of {service}; leave out --service-ports, and reach the job with `dunlin port-forward`"
         )));
     }
     alter_container(spec, once)?;

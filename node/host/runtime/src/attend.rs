@@ -105,6 +105,10 @@ enum Seat {
 pub(crate) struct Seats(watch::Sender<BTreeMap<SlotId, Seat>>);
 
 impl Seats {
+    pub(crate) fn has_client(&self, id: &WorkloadId) -> bool {
+        matches!(self.0.borrow().get(&id.slot), Some(Seat::Taken(own, _)) if own == id)
+    }
+
     /// Waits for the client of an attempt.
     async fn take(&self, id: &WorkloadId, runtime: &Arc<dyn Runtime>) -> Client {
         let mut changes = self.0.subscribe();

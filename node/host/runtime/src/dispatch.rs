@@ -328,22 +328,26 @@ impl Dispatch {
     ) {
         let running = found.adopted.running;
         let id = running.id.clone();
+        let Some(ended) = found.ended else { return };
+        let grace_ms = ServiceSpec::DEFAULT_STOP_GRACE_MS;
         // An attempt that has ended may have been restarted by another program.
-        if let Some(ended) = found.ended
-            && !matches!(self.entries.get(&id), Some(Entry::Active(_)))
-        {
-            let live = Live { running, ended };
-            self.spawn(
-                id.clone(),
-                Begin::Adopted(Box::new(live), runtime, announced.clone()),
-            );
+        if !matches!(self.entries.get(&id), Some(Entry::Active(_))) {
+            let live = Box::new(Live { running, ended });
+            self.spawn(id.clone(), Begin::Adopted(live, runtime, announced.clone()));
             if found.is_attended {
-                let stop = Order::Stop {
-                    signal: None,
-                    grace_ms: ServiceSpec::DEFAULT_STOP_GRACE_MS,
-                };
-                self.order(id, stop);
+                let signal = None;
+                self.order(id, Order::Stop { signal, grace_ms });
             }
+        } else if found.is_attended && !self.shared.seats.has_client(&id) {
+            // Its start was ordered again before this adoption, and only waits for a client that will not come.
+            let shared = self.shared.clone();
+            self.tasks.spawn(async move {
+                tokio::select! {
+                    _ = ended => {}
+                    () = shared.end(&runtime, &id, None, grace_ms) => {}
+                }
+                Finished::Side
+            });
         }
     }
 

@@ -130,7 +130,7 @@ impl RunArgs {
         } else if !self.publish.is_empty() {
             (
                 "--publish is not supported: a run is a job, and a job publishes no ports",
-                "give the file a service with that command and port, and `dunlin compose up -d` it",
+                "`run -d` prints the job's name, and `dunlin port-forward JOB 8080:80` reaches its port",
             )
         } else if self.use_aliases {
             (

@@ -142,6 +142,16 @@ async fn read(args: &RunArgs, file: FileArgs, context: &mut Context) -> Result<W
             "'{service}' is a sidecar; run the command in it with `dunlin exec -c {service}`"
         )));
     };
+    // Only a deploy reads the files of secrets, which a checkout may lack too.
+    let options = Options {
+        kind: Kind::Once(OneOff::default()),
+        ..Options::default()
+    };
+    Draft::of_file(
+        file.only(std::slice::from_ref(service), false),
+        options,
+        context,
+    )?;
     Ok(Written {
         own: own.clone(),
         unset: Unset::of(&project, &chosen, context).await,

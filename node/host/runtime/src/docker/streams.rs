@@ -25,6 +25,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// The most bytes of such a rest. The pipes and the engine's buffers hold less than 3 MiB.
 const MAX_REST: usize = 8 << 20;
 
+/// How Podman's errors name its connection to a container.
+const PODMANS_SOCKET: &str = " unixpacket @->";
+
 type Output = Pin<Box<dyn Stream<Item = Result<LogOutput, Error>> + Send>>;
 type Input = Pin<Box<dyn AsyncWrite + Send>>;
 
@@ -64,12 +67,39 @@ impl Streams {
             feed(engine, program, self.input, &mut stdio.input).await;
             std::future::pending().await
         };
+        let output = if engine.is_podman {
+            with_podmans_failure(self.output)
+        } else {
+            self.output
+        };
         tokio::select! {
             () = stdio.cut.cancelled() => Carried::Cut,
-            carried = print(self.output, &stdio.output, program.exit(engine)) => carried,
+            carried = print(output, &stdio.output, program.exit(engine)) => carried,
             never = feeding => never,
         }
     }
+}
+
+/// Podman gives up on the output if it cannot deliver input, as after a program's early exit. It then sends its error
+/// as the program's last words, and closes the connection as if all were well.
+fn with_podmans_failure(output: Output) -> Output {
+    let state = Some((output, Bytes::new()));
+    Box::pin(futures::stream::unfold(state, async |state| {
+        let (mut output, last) = state?;
+        match output.next().await {
+            Some(Ok(piece)) => {
+                let last = piece.clone().into_bytes();
+                Some((Ok(piece), Some((output, last))))
+            }
+            Some(Err(error)) => Some((Err(error), None)),
+            None if String::from_utf8_lossy(&last).contains(PODMANS_SOCKET) => {
+                let error =
+                    "Podman has dropped the connection, and output may be missing".to_owned();
+                Some((Err(Error::DockerStreamError { error }), None))
+            }
+            None => None,
+        }
+    }))
 }
 
 /// Reads no faster than the client, until the program has exited.
@@ -227,6 +257,21 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
+
+    #[tokio::test]
+    async fn podmans_error_at_the_end_is_a_failure() {
+        let error = "Error: write unixpacket @->/proc/self/fd/13/attach: write: broken pipe\n";
+        for (pieces, is_whole) in [(["a", error], false), ([error, "Error: its own\n"], true)] {
+            let pieces = pieces.map(|text| {
+                let message = Bytes::from(text);
+                Ok(LogOutput::StdErr { message })
+            });
+            let output = with_podmans_failure(Box::pin(futures::stream::iter(pieces)));
+            let (to, _client) = mpsc::channel(2);
+            let carried = print(output, &to, std::future::pending()).await;
+            assert_eq!(matches!(carried, Carried::Ended), is_whole);
+        }
+    }
 
     #[tokio::test]
     async fn output_waits_for_its_reader_only_until_the_exit() {
