@@ -80,25 +80,7 @@ pub(super) async fn report(
                             .note(format!("{}{warning}", label(request, known)))?;
                     }
                 }
-                // A stopped orphan has given the route away.
-                None if service.stopped => {}
-                None if let Some(owner) = owner(&shown, service, route) => {
-                    let text = format!(
-                        "{name} does not answer at {}{}: its requests go to {}",
-                        route.host,
-                        route.path,
-                        context.display(&owner.service)
-                    );
-                    context.out.note(text)?;
-                }
-                None if route.yields => {
-                    let host = &route.host;
-                    let text = format!(
-                        "{host} belongs to another namespace; {name} does not answer to it"
-                    );
-                    context.out.note(text)?;
-                }
-                None => {}
+                None => report_unlisted(&shown, service, route, context)?,
             }
         }
     }
@@ -107,6 +89,30 @@ pub(super) async fn report(
         .hosts
         .iter()
         .any(|route| has_bad_secret(request, route)))
+}
+
+/// Says why the proxy does not list a route. A stopped orphan has given it away, which needs no word.
+fn report_unlisted(
+    shown: &HttpProxyStatus,
+    service: &DeployService,
+    route: &HttpRoute,
+    context: &mut Context,
+) -> Result<(), Failure> {
+    let name = context.display(&service.service);
+    let HttpRoute { host, path, .. } = route;
+    let text = match owner(shown, service, route) {
+        _ if service.stopped => return Ok(()),
+        Some(owner) => {
+            let owner = context.display(&owner.service);
+            format!("{name} does not answer at {host}{path}: its requests go to {owner}")
+        }
+        None if route.yields => {
+            format!("{host} belongs to another namespace; {name} does not answer to it")
+        }
+        None => return Ok(()),
+    };
+    context.out.note(text)?;
+    Ok(())
 }
 
 /// The route of another service of the namespace that gets the requests of a route which the proxy does not list.

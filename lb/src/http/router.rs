@@ -183,7 +183,12 @@ impl Host {
     fn hand_over(&mut self, table: &RouteTable) {
         let serves = |entry: &Entry| {
             let route = table.services.get(&entry.service);
-            route.is_some_and(|route| route.wakes || !route.backends.is_empty())
+            let Some((route, port)) = route.zip(entry.port.as_ref()) else {
+                return false;
+            };
+            // A replica without declared ports is ready before it listens.
+            let mut ends = route.backends.iter().flat_map(|backend| &backend.endpoints);
+            route.wakes || ends.any(|end| end.at(port.protocol, port.target).is_some())
         };
         let precedence = |entry: &Entry| match (serves(entry), entry.route.outgoing) {
             (true, false) => 3,

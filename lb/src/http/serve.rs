@@ -21,7 +21,7 @@ use super::identity::Identity;
 use super::router::{AmbiguousPath, Asked, Entry, Found};
 use super::steps::{self, ClientRequest, StepResults};
 use super::sticky::Sticky;
-use super::upstream::{Call, Choice, Ends, Lent, NoAnswer, Sender, Speech, to_one};
+use super::upstream::{Call, Choice, Ends, Lent, NoAnswer, Sender, to_one};
 use super::{HttpProxy, State, gzip, say};
 use crate::proxy::{Pool, TurnedAway, add};
 
@@ -197,11 +197,7 @@ impl HttpProxy {
                 from: incoming.arrival.from,
                 to: incoming.arrival.to,
             },
-            choice: match takes_over {
-                // HTTP/2 has no upgrades.
-                Some(_) => Choice::Only(Speech::One),
-                None => Choice::of(request, entry.route.protocol),
-            },
+            choice: Choice::of(request, entry.route.protocol, takes_over.is_some()),
             trailers: hop.trailers,
             secure: state.steps.secure,
             slot: sticky.as_ref().and_then(|sticky| sticky.slot(&pool)),

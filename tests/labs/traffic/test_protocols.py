@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from harness import machine
-from harness.checks import require, run, until
-from harness.hosts import Host, cluster, public
+from harness.checks import repeating, require, run, until
+from harness.hosts import Host, all_alive, cluster, public
 from harness.options import CACHE, OPTIONS
 
 GRPC_SERVER = """import concurrent.futures as f, grpc, os
@@ -120,3 +120,24 @@ def test_harmful_request() -> None:
         require(killed == deaths, f"{killed} replicas of {name} are killed")
     for name in counts:
         require(statuses(name, "/[1-30]") == {"200"}, f"{name} has no replica left")
+
+
+@pytest.mark.long
+def test_last_replica_after_a_lost_node() -> None:
+    """of two replicas, the last one gets the requests that a restart of the other's daemon or a power cut has broken"""
+    slow = MORTAL.replace("self.send_response", "__import__('time').sleep(0.2); self.send_response")
+    pair = service("pair", [sys.executable, "-c", slow])
+    near, far = deploy({"pair": {**pair, "deploy": {"mode": "global"}}})
+
+    def visit() -> None:
+        url = f"http://{near.uplink.address}/[1-16]"
+        said = run("curl", "-sZ", "--parallel-immediate", "-H", "Host: pair.test", "-w", "%{http_code} ", url)
+        require(set(said.split()) == {"200"}, said)
+
+    with repeating(visit, 0):
+        far.restart()
+        all_alive(near, far)
+        until("both replicas are ready", lambda: len(near.replicas()) == 2)
+        visit()
+        far.power_off()
+        until("the node is given up", lambda: near.alive() == {near.name})

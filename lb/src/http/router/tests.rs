@@ -403,7 +403,12 @@ fn an_outgoing_route_serves_until_its_successor_is_ready() {
         slot: dunlin_model::Slot::Replica(0),
         node: dunlin_model::NodeId::from_bytes([1; 32]),
         epoch: 1,
-        endpoints: Vec::new(),
+        endpoints: vec![dunlin_model::Endpoint {
+            target: 8080,
+            protocol: Protocol::Tcp,
+            address: ([127, 0, 0, 1], 1).into(),
+            more: 0,
+        }],
     };
     for new in ["a/api", "a/website"] {
         for (are_ready, owner) in [

@@ -41,6 +41,13 @@ impl<L> Connected<L> {
         }
     }
 
+    fn kept(lease: Lease, line: L, speech: Speech) -> Self {
+        Self {
+            is_new: false,
+            ..Self::new(lease, line, speech)
+        }
+    }
+
     /// Ejects the replica of a broken connection, and returns it. A closed idle connection says nothing about it.
     pub(super) fn blame(self) -> Option<Target> {
         self.is_new.then(|| {
@@ -92,9 +99,10 @@ impl Upstreams {
     ) -> Result<Connected<L>, NoAnswer> {
         // Most requests find an idle connection at once, and need no timer.
         if let Some(lease) = first.take() {
-            match self.reuse(call, lease, search) {
-                Ok(connected) => return Ok(connected),
-                Err(lease) => first = Some(lease),
+            let speech = L::speech(call, &lease);
+            match self.reuse(call, &lease, speech, search) {
+                Some(line) => return Ok(Connected::kept(lease, line, speech)),
+                None => first = Some(lease),
             }
         }
         let patience = self.shared.limits.patience;
@@ -108,24 +116,17 @@ impl Upstreams {
         }
     }
 
-    /// An idle connection to the replica. Returns the lease if there is none.
     fn reuse<L: Line>(
         &self,
         call: &Call<'_>,
-        lease: Lease,
+        lease: &Lease,
+        speech: Speech,
         search: &Search,
-    ) -> Result<Connected<L>, Lease> {
-        if !search.takes_idle || call.pool.names_client() || call.needs_probe(&lease) {
-            return Err(lease);
+    ) -> Option<L> {
+        if !search.takes_idle || call.pool.names_client() || call.needs_probe(lease) {
+            return None;
         }
-        let speech = L::speech(call, &lease);
-        match L::idle(self).take(&lease.target, call.way(speech)) {
-            Some(line) => Ok(Connected {
-                is_new: false,
-                ..Connected::new(lease, line, speech)
-            }),
-            None => Err(lease),
-        }
+        L::idle(self).take(&lease.target, call.way(speech))
     }
 
     /// Tries replicas in turn, from `first` on, without a time limit.
@@ -164,11 +165,11 @@ impl Upstreams {
                 return Err(NoAnswer::OtherVersion);
             }
             let target = lease.target;
-            let connected = match self.reuse(call, lease, search) {
-                Ok(connected) => Some(connected),
-                Err(lease) => Box::pin(self.connect(call, lease)).await,
-            };
-            if let Some(connected) = connected {
+            let speech = L::speech(call, &lease);
+            if let Some(line) = self.reuse(call, &lease, speech, search) {
+                return Ok(Connected::kept(lease, line, speech));
+            }
+            if let Some(connected) = Box::pin(self.connect(call, lease)).await {
                 return Ok(connected);
             }
             search.tried.insert(target);

@@ -65,8 +65,16 @@ impl Choice {
         }
     }
 
-    pub(in super::super) fn of(request: &Request<Upload>, protocol: Option<HttpProtocol>) -> Self {
+    pub(in super::super) fn of(
+        request: &Request<Upload>,
+        protocol: Option<HttpProtocol>,
+        is_upgrade: bool,
+    ) -> Self {
         let headers = request.headers();
+        // HTTP/2 has no upgrades.
+        if is_upgrade {
+            return Self::Only(Speech::One);
+        }
         if protocol.is_some() {
             return Self::of_route(protocol);
         }
