@@ -212,9 +212,10 @@ impl Orphans {
                 leaving.why
             ));
         }
-        self.report_entrances(project, removes, notes);
+        let succeeded = self.report_entrances(project, removes, notes);
         let is_stopped = |key: &ServiceKey| self.leaving.iter().any(|l| l.key == *key);
         let others = self.services.iter().filter(|key| !is_stopped(key));
+        let others = others.filter(|key| !succeeded.contains(key));
         let others: Vec<String> = others.map(|key| format!("'{}'", key.name())).collect();
         if !others.is_empty() && !removes {
             notes.push(format!(
@@ -239,34 +240,46 @@ impl Orphans {
         }
     }
 
-    fn report_entrances(&self, project: &Project, removes: bool, notes: &mut Vec<String>) {
+    /// Returns the orphans that give routes or aliases away.
+    fn report_entrances(
+        &self,
+        project: &Project,
+        removes: bool,
+        notes: &mut Vec<String>,
+    ) -> BTreeSet<&ServiceKey> {
+        let mut succeeded = BTreeSet::new();
         for (key, spec) in &self.specs {
             let name = key.name();
-            let mut has_successor = false;
-            for successor in &project.services {
-                let taken = taken_entrances(spec, &successor.spec);
-                if !taken.is_empty() {
-                    has_successor = true;
-                    notes.push(format!(
-                        "'{name}' is not in the file any more: '{}' takes over {}",
-                        successor.key.name(),
-                        taken.join(", ")
-                    ));
-                }
+            let takers = project.services.iter().filter_map(|successor| {
+                let taken = taken_entrances(spec, &successor.spec).join(", ");
+                let heir = successor.key.name();
+                (!taken.is_empty()).then(|| format!("'{heir}' takes over {taken}"))
+            });
+            let takers = takers.collect::<Vec<_>>().join("; ");
+            if takers.is_empty() {
+                continue;
             }
+            succeeded.insert(key);
+            let note = format!("'{name}' is not in the file any more: {takers}");
+            if removes {
+                notes.push(note);
+                continue;
+            }
+            notes.push(format!("{note}; `--remove-orphans` removes '{name}'"));
             // Its successor may lack the login that such a route has, so it does not get the requests unasked.
             let kept = spec.traffic.http.iter().filter(|route| {
                 let mut services = project.services.iter();
                 !services.any(|one| entrances::has_route(&one.spec, route))
             });
             let kept: Vec<String> = kept.map(entrances::shown).collect();
-            if has_successor && !removes && !kept.is_empty() {
+            if !kept.is_empty() {
                 notes.push(format!(
-                    "warning: '{name}' is not in the file any more, but still gets the requests for {}, until `--remove-orphans` removes it",
+                    "warning: '{name}' still gets the requests for {}, which the file does not name",
                     kept.join(", ")
                 ));
             }
         }
+        succeeded
     }
 
     /// All services that the project has after this deploy, unless another deploy adds one.

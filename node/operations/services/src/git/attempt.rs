@@ -262,6 +262,9 @@ impl<'a> Attempt<'a> {
         };
         let is_overtaken =
             matches!(&result, Err(Failure(error)) if error.cause == Some(Cause::NewerCommit));
+        if let Ok(deployed) = &result {
+            self.log_notes(deployed).await;
+        }
         self.conclude(&mut state, &running, result, question);
         if state.runs[0].phase == GitPhase::Running
             || is_cancelled
@@ -348,6 +351,20 @@ impl<'a> Attempt<'a> {
             .filter(|_| self.head.id != self.newest)
     }
 
+    async fn log_notes(&self, deployed: &DeployedProject) {
+        deployed.notes.iter().for_each(|note| self.log.line(note));
+        let now = self.context.engine.ask(|engine| engine.desired().clone());
+        let Ok(now) = now.await else {
+            return;
+        };
+        // An orphan stays until its successor works.
+        let orphans = deployed.orphans.iter();
+        for key in orphans.filter(|key| !now.services.contains_key(*key)) {
+            self.log
+                .line(format!("removed {key}, which the commit does not have"));
+        }
+    }
+
     /// Writes the result into the state and the log. The run goes on if services have to prove that they work.
     fn conclude(
         &self,
@@ -359,11 +376,6 @@ impl<'a> Attempt<'a> {
         let run = &mut state.runs[0];
         match result {
             Ok(deployed) => {
-                deployed.notes.iter().for_each(|note| self.log.line(note));
-                deployed.orphans.iter().for_each(|key| {
-                    self.log
-                        .line(format!("removed {key}, which the commit does not have"))
-                });
                 self.log
                     .line(if deployed.changed || !deployed.orphans.is_empty() {
                         "the rollout has begun"

@@ -56,10 +56,10 @@ fn a_deploy_says_where_the_routes_of_an_orphan_go() {
     let mut notes = Vec::new();
     orphans.report(&renamed, false, &mut notes);
     assert_eq!(
-        notes[..2],
+        notes,
         [
-            "'app' is not in the file any more: 'website' takes over a.org, the name 'site'",
-            "warning: 'app' is not in the file any more, but still gets the requests for a.org/admin, until `--remove-orphans` removes it",
+            "'app' is not in the file any more: 'website' takes over a.org, the name 'site'; `--remove-orphans` removes 'app'",
+            "warning: 'app' still gets the requests for a.org/admin, which the file does not name",
         ]
     );
 }
