@@ -41,7 +41,7 @@ pub const SERVICE: Section = Section {
         yes("x-dunlin", ""),
         yes(
             "build",
-            "by the `docker` command of this machine; nodes get the image from here. Beside `image`, only when that cannot be fetched, or with `pull_policy: build`",
+            "by the `docker` command of this machine; nodes get the image from here. Beside an `image` that a registry has, only with `--build` or `pull_policy: build`; see [Builds](images.md#builds)",
         ),
         yes("annotations", ""),
         pass("attach", ""),
@@ -119,7 +119,7 @@ pub const SERVICE: Section = Section {
         yes("privileged", ""),
         yes(
             "pull_policy",
-            "at each deploy: `always` asks the registry, `daily`, `weekly` and `every_12h` only when the service has not changed for so long; `missing` keeps what is deployed; `never` fetches nothing; `build` builds",
+            "at each deploy: `always` asks the registry, `daily`, `weekly` and `every_12h` only when the service has not changed for so long; `missing` keeps what is deployed, unless you have [a newer image](images.md#tags); `never` fetches nothing; `build` builds",
         ),
         skip("pull_refresh_after", ""),
         yes("read_only", ""),
