@@ -205,7 +205,9 @@ def test_former_release(former: str) -> None:
     """a node of the former release takes no run that has a client, and still takes a detached one"""
     shop = project(far_binary=former)
     client = shop.spawn(*RUN, "app", "touch", "/data/ran")
-    assert client.stderr and b"newer release" in client.stderr.readline()
+    assert client.stderr and b"the command waits" in client.stderr.readline()
+    [job] = [each["service"] for each in json.loads(shop.asked.ask("ls", "--json")) if "-run-" in each["service"]]
+    assert "newer release" in shop.asked.ask("explain", job)
     client.send_signal(signal.SIGINT)
     assert client.wait(HUNG) == 128 + signal.SIGINT
     until("nothing is left", shop.is_clean)

@@ -149,5 +149,6 @@ async fn started(
 async fn obstacle(job: &ServiceKey, client: &Client) -> Result<String, ClientError> {
     let mut jobs = client.jobs(&JobQuery::of(job)).await?;
     let reason = jobs.pop().and_then(|mut job| job.runs.pop()?.reason);
-    Ok(reason.unwrap_or_else(|| format!("no node takes it; `dunlin explain {job}` says why")))
+    let reason = reason.as_deref().unwrap_or("no node takes it");
+    Ok(format!("{reason}; `dunlin explain {job}` asks each node"))
 }
