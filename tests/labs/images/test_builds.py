@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import subprocess
+import time
 from functools import partial
 
 import pytest
@@ -179,11 +180,14 @@ def test_shared_build(engine: str) -> None:
     events = shop.b.spawn("loads", "docker", "-H", shop.b.engine, "events", "--since=0", "--filter=event=load")
     for number, version in enumerate(("1", "2"), 2):
         shop.edit(version)
+        begun = time.time()
         shop.deploys(shop.laptop, "", version, "admin")
         assert (shop.count("build"), shop.count("save")) == (1, 1)
         # The first load has brought the base image.
         assert len((OPTIONS.work / "loads.log").read_text().splitlines()) == number
     events.terminate()
+    # The asked node passes the laptop's archive on, and exports nothing.
+    assert not shop.a.docker("events", f"--since={begun}", "--until=0s", "--filter=event=save")
 
     revisions = shop.revisions()
     shop.deploys(shop.laptop, "", "2")

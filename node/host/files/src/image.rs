@@ -77,6 +77,8 @@ pub struct Seen {
     pub images: Vec<Vec<String>>,
     /// Whether the archive omitted some layers.
     pub lacks: bool,
+    /// Whether an engine loads one image from it.
+    pub is_single: bool,
 }
 
 /// Reads an archive with one image, and returns the file of each layer.
@@ -149,6 +151,7 @@ pub fn rewrite(
         }
         Ok(Seen {
             images: described.images().cloned().collect(),
+            is_single: described.is_single(),
             paths: described.listed,
             lacks,
         })

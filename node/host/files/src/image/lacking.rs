@@ -77,6 +77,11 @@ impl Described {
         self.parts.values().flat_map(|part| &part.layers)
     }
 
+    /// Whether an engine loads one image from the archive. Its attestations are part of it.
+    pub(super) fn is_single(&self) -> bool {
+        self.configs.len() == 1 && self.indexed.len() <= 1
+    }
+
     /// Checks that the archive lacks only layers that are `here`, and returns whether it lacks any.
     pub(super) fn check(&self, here: &Piles) -> io::Result<bool> {
         if !self.is_understood() {
