@@ -10,6 +10,7 @@ import socket
 import ssl
 import tarfile
 import threading
+from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
@@ -58,9 +59,12 @@ class Registry(ThreadingHTTPServer):
         kind += ".v1+json"
         return self.store(kind, json.dumps({"schemaVersion": 2, "mediaType": OCI + kind, **fields}).encode())
 
-    def push(self, image: str, own: str | None, other: str = "1", level: int = 1, volume: bool = False) -> str:
+    def push(
+        self, image: str, own: str | None, other: str = "1", level: int = 1, volume: bool = False, dated: bool = False
+    ) -> str:
         """Pushes an index with a version for each architecture. One that begins with `bad` ends after 3 s."""
         manifests = []
+        created = {"created": datetime.now(UTC).isoformat()} if dated else {}
         for arch, version in (OWN, own), (OTHER, other):
             if version is None:
                 continue
@@ -74,7 +78,7 @@ class Registry(ThreadingHTTPServer):
             layers = [self.base, layer("version", f"{image} {version}".encode())]
             target = {"os": "linux", "architecture": arch}
             rootfs = {"type": "layers", "diff_ids": [digest(one) for one in layers]}
-            described = json.dumps({"config": config, "rootfs": rootfs, **target}).encode()
+            described = json.dumps({"config": config, "rootfs": rootfs, **target, **created}).encode()
             packed = [self.store("layer.v1.tar+gzip", gzip.compress(one, level, mtime=0)) for one in layers]
             manifest = self.store_json("manifest", config=self.store("config.v1+json", described), layers=packed)
             manifests.append({**manifest, "platform": target})

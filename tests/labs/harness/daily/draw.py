@@ -48,11 +48,14 @@ class Scenario:
     # The repositories that the registry has at the start.
     published: tuple[str, ...]
     steps: tuple[Step, ...]
+    # Whether its images say when they were built. Those of reproducible builds do not.
+    is_dated: bool
 
     def __str__(self) -> str:
         project = self.steps[0].project
         place = f"{'on the laptop' if self.is_on_laptop else 'on the node a'}{', in git' * self.is_in_git}"
         lines = [f"{place}; the registry has {' '.join(self.published) or 'nothing'}", *map(str, project.services)]
+        lines += ["the registry's images have no date"] * (not self.is_dated)
         lines += [f"{JOB} mounts {project.migrations_mount}"] * bool(project.job)
         lines += [f"each command has {' '.join(project.file_flags())}"] * bool(project.file_flags())
         lines += [f"{number}. {step}" for number, step in enumerate(self.steps)]
@@ -245,4 +248,4 @@ def draw(seed: int) -> Scenario:
     while len(day.steps) < FEWEST_STEPS:
         day.chance.choices([*habits], [*habits.values()])[0]()
     published = tuple(map(day.project.repository, day.published))
-    return Scenario(day.is_on_laptop, day.maybe(0.5), published, tuple(day.steps))
+    return Scenario(day.is_on_laptop, day.maybe(0.5), published, tuple(day.steps), day.maybe(0.75))

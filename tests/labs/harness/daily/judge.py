@@ -105,7 +105,7 @@ def play(record: Record, hosts: Hosts, registry: Registry, program: str) -> None
     scenario = draw(record.seed)
     record.transcript.append(str(scenario))
     for repository in scenario.published:
-        registry.push(repository, "pushed=0")
+        registry.push(repository, "pushed=0", dated=scenario.is_dated)
         if scenario.is_on_laptop:
             # This copy will be outdated, and must never count.
             hosts.laptop.docker("pull", f"{REGISTRY}/{repository}")
@@ -116,7 +116,7 @@ def play(record: Record, hosts: Hosts, registry: Registry, program: str) -> None
         for number, step in enumerate(scenario.steps):
             record.begin(number, step)
             if step.pushed:
-                registry.push(step.pushed, f"pushed={number}")
+                registry.push(step.pushed, f"pushed={number}", dated=scenario.is_dated)
             if (after := take(step, answers, compose, dunlin, record)) is None:
                 return
             answers = after
