@@ -50,6 +50,8 @@ fn a_run_needs_no_checkout_and_makes_no_version() {
     }
     with(&node, None, &PRINT).expect(0, &["v2"]);
     with(&node, Some(3), &PRINT).expect(0, &["v3"]);
+    let inactive = COMPOSE.replace("depends_on: [db]", "profiles: [tools]");
+    with_text(&node, Some(&inactive.replace("$N", "4")), &PRINT).expect(0, &["v4"]);
     // A checkout without its `.env` has no value for `$N`.
     with_text(&node, Some(COMPOSE), &PRINT).expect(0, &["v2", "the deployed value of VERSION"]);
     let with_env_file = COMPOSE.replace("depends_on: [db]", "env_file: .env");

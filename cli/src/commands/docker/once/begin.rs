@@ -64,11 +64,11 @@ pub(super) async fn run(
             (None, None) => Err(unknown(&args.service, &name)),
         };
     };
-    let is_written = names
-        .services
-        .iter()
-        .any(|one| is_named(one, &args.service));
-    if let Some(known) = substitute.filter(|_| !is_written) {
+    // Naming a service activates its profile.
+    let is_written = |key: &ServiceKey| {
+        names.origin.profiles.contains_key(key) || names.services.iter().any(|one| one.key == *key)
+    };
+    if let Some(known) = substitute.filter(|known| !is_written(&known.service)) {
         return like_deployed(args, &once, known, &all, context).await;
     }
     let written = read(args, file, context).await;
