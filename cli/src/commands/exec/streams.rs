@@ -71,7 +71,8 @@ pub(in crate::commands) fn require_terminal() -> Result<(), Failure> {
 /// Prints the command's output until it exits. Bypasses [`crate::output`], so that a slow reader cannot block the pings
 /// to the node.
 async fn print(output: &mut ExecOutput) -> Result<Exit, Failure> {
-    let (mut out, mut err) = (stdout(), stderr());
+    let mut out = stdout();
+    let mut err = stderr();
     let write = async |to: &mut (dyn AsyncWrite + Unpin), bytes: &[u8]| {
         to.write_all(bytes).await?;
         to.flush().await

@@ -398,6 +398,10 @@ impl Caller {
             }
             _ => {}
         }
+        self.role_allows(command)
+    }
+
+    fn role_allows(&self, command: &Command) -> Result<(), Failure> {
         match command {
             Command::Deploy { service, .. }
             | Command::Scale { service, .. }

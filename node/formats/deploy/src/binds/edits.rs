@@ -202,7 +202,8 @@ impl Planner<'_> {
     }
 
     fn volume(&mut self, project: &mut Project, mounted: &Mounted) -> Result<(), Refusal> {
-        let (mut offer, path) = (self.offer(project, mounted), &mounted.whole.path);
+        let mut offer = self.offer(project, mounted);
+        let path = &mounted.whole.path;
         let Some(answers) = &self.facts.answers else {
             self.edits
                 .offers

@@ -235,12 +235,9 @@ impl<'a> Attempt<'a> {
         let given = self.choose_commit(&state).await;
         let is_cancelled = self.begin(&mut state);
         let content = records::write_state(context, project, [before, &state], None).await?;
-        let (mut begun, ancestry) = (
-            state.clone(),
-            self.copy
-                .ancestry(&self.head, state.deployed.as_ref())
-                .await,
-        );
+        let mut begun = state.clone();
+        let deployed = state.deployed.as_ref();
+        let ancestry = self.copy.ancestry(&self.head, deployed).await;
         // A node that has taken over has changed the state, and may have deployed a newer commit.
         let terms = Terms {
             unchanged: Some((ItemKind::Config, GitRecord::State.key(project), content)),

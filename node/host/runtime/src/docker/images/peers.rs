@@ -328,7 +328,7 @@ impl Images {
         });
         let seen = load(engine, pieces.boxed(), Some(here.clone())).await?;
         let archive = std::mem::take(&mut *archive.lock().unwrap_or_else(PoisonError::into_inner));
-        let mut archive = Some(archive).filter(|_| seen.lacks && seen.is_single);
+        let mut archive = (seen.lacks && seen.is_single).then_some(archive);
         let after = sweep::ids(engine).await;
         // Other programs may have created images in the meantime.
         let (before, after) = before.zip(after).unwrap_or_default();
