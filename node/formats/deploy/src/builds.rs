@@ -9,7 +9,7 @@ use dunlin_api::Snapshot;
 use dunlin_compose::{Project, ProjectService};
 use dunlin_state::model::{Constraint, ConstraintOp, ImageRef, ServiceKey, ServiceSpec};
 
-use crate::{Built, Facts, migration, pin};
+use crate::{Built, Facts, images, migration, pin};
 
 pub use crate::pods::with_parts;
 pub use command::{name_contexts, order, words};
@@ -113,6 +113,30 @@ fn share_by_name(project: &mut Project, made: &[(String, ServiceSpec, bool)], sn
         };
         if *is_new || !migration::has_plain_name(&service.key, name, snapshot) {
             take_over(&mut service.spec, builder);
+        }
+    }
+}
+
+/// A service that names the build of one that is left out keeps the deployed build. `whole` has all services of the file.
+pub(crate) fn share_unchosen(project: &mut Project, whole: &Project, snapshot: &Snapshot) {
+    let is_chosen = |one: &ProjectService| {
+        let mut chosen = project.services.iter();
+        chosen.any(|other| other.written.name == one.written.name)
+    };
+    let builders = whole.services.iter().filter(|one| one.build.is_some());
+    let builders: Vec<&ProjectService> = builders.filter(|one| !is_chosen(one)).collect();
+    for service in &mut project.services {
+        let named = &service.spec.image;
+        let is_plain = service.build.is_none() && ImageRef::new(named).digest.is_none();
+        let mut builders = builders.iter().filter(|_| is_plain);
+        let Some(builder) = builders.find(|one| ImageRef::is_same_tag(&name_of(whole, one), named))
+        else {
+            continue;
+        };
+        let known = images::deployed(&service.key, snapshot).or(snapshot.service(&builder.key));
+        let prefix = tagged(&name_of(whole, builder), "");
+        if let Some(known) = known.filter(|known| known.spec.image.starts_with(&prefix)) {
+            take_over(&mut service.spec, &known.spec);
         }
     }
 }

@@ -113,6 +113,7 @@ pub fn decide(
         stack::settle(&mut project, (options, facts), snapshot, &mut notes)?;
     }
     links::find(&mut project, snapshot, &mut notes);
+    builds::share_unchosen(&mut project, read, snapshot);
     if !builds::find(&mut project, (facts, options.is_look), snapshot) {
         return Err(Undecided::Builds(Box::new(project)));
     }

@@ -404,7 +404,10 @@ fn period_ms(policy: &str) -> Option<u64> {
 }
 
 /// The deployed service of this name. A one-off run has the image of its service.
-fn deployed<'s>(service: &ServiceKey, snapshot: &'s Snapshot) -> Option<&'s KnownService> {
+pub(crate) fn deployed<'s>(
+    service: &ServiceKey,
+    snapshot: &'s Snapshot,
+) -> Option<&'s KnownService> {
     let served = service.served_by_job().filter(|_| service.is_one_off());
     let own = snapshot.service(service);
     own.or_else(|| snapshot.service(&served?))

@@ -277,6 +277,20 @@ fn a_service_that_names_a_built_image_follows_each_build() {
         );
         snapshot = after(&deployed, cluster());
     }
+    // No registry is asked for it when the service that builds it is left out.
+    for kind in [Kind::Project, Kind::Once(Default::default())] {
+        let options = Options {
+            kind,
+            choice: Some(Choice {
+                names: vec!["worker".to_owned()],
+                with_needed: false,
+            }),
+            ..Options::default()
+        };
+        let alone = decide(&project, &options, &Facts::default(), &snapshot).unwrap();
+        let image = &alone.request.services[0].spec.image;
+        assert_eq!(image, "app:dunlin-02@id+content:02");
+    }
 }
 
 #[test]
