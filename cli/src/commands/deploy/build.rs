@@ -262,7 +262,12 @@ async fn give(
         ..by_content(tag, local)
     });
     let questions: Vec<ImageQuestion> = questions.collect();
-    let mut found = ask(namespace, questions.clone(), context).await?;
+    // A node that shares this engine notes what the file's tags name now, and so can tell when a pull moves one.
+    let named = users.iter().filter(|user| user.written.has_image);
+    let named = named.map(|user| question(&user.spec.image, ImageLook::Node));
+    let all = questions.iter().cloned().chain(named).collect();
+    let mut found = ask(namespace, all, context).await?;
+    found.truncate(questions.len());
     if found.iter().any(|one| one.digest.is_none()) {
         let text = format!("sending {} to the node", tags[0]);
         context.out.note(text)?;
