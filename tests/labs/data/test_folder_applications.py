@@ -15,8 +15,8 @@ from harness.applications.images import Image
 from harness.checks import run, until
 from harness.forge import TOKEN, URL, Forge
 from harness.hosts import Host
+from harness.judges.hosts import Hosts
 from harness.losses import copied_since, cut_power, homes
-from harness.mounts.hosts import Hosts
 from harness.options import OPTIONS
 
 pytestmark = [pytest.mark.long, pytest.mark.docker, pytest.mark.usefixtures("monitored_images")]
@@ -113,6 +113,7 @@ def has_edition(host: Host, edition: str) -> None:
 
 
 def live_through(hosts: Hosts, checkout: Path, home: str, deploy: Callable[[], str]) -> None:
+    hosts.home.ask("setup", "--backups", f"{OPTIONS.work}/store", "--recovery-file", f"{OPTIONS.work}/recovery.json")
     gitea = MonitoredGitea(OPTIONS.work / "projects")
     gitea.load(*hosts.nodes)
     counts: dict[float, list[int]] = {}
