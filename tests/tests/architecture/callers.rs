@@ -27,6 +27,8 @@ const CALLERS: &[(&str, &[&str])] = &[
             "node/operations/services/src/git/previews.rs",
             // Renews a stored registry login.
             "node/operations/services/src/helpers.rs",
+            // Removes the jobs of one-off runs whose clients have left.
+            "node/operations/services/src/one_off/leftovers.rs",
             // Writes a rollback that the engine has decided, with configs that the service's own project has made.
             "node/operations/services/src/projects/automatic.rs",
             // Deploys objects that were applied at the same time, as an operator of their namespace.
