@@ -207,10 +207,11 @@ impl<'t> Watch<'t> {
                 }
             } else {
                 self.reached = None;
-                if self.check_halted(context)?
-                    || self.check_ports(context)?
-                    || (slow && self.check_crashes(context).await?)
-                {
+                if self.check_halted(context)? {
+                    crashes::show_failed_runs(self.targets, context).await?;
+                    return Ok(Exit::Failed);
+                }
+                if self.check_ports(context)? || (slow && self.check_crashes(context).await?) {
                     return Ok(Exit::Failed);
                 }
                 self.check_missing(context)?;

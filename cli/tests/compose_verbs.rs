@@ -1,10 +1,13 @@
 //! The verbs of `dunlin compose` do what scripts for Docker Compose rely on.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
 
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::daemon::{Daemon, Said, base, said};
+use crate::daemon::{Daemon, Said, base, said, until};
 
 struct Checkout {
     node: Daemon,
@@ -32,11 +35,15 @@ impl Checkout {
     }
 
     fn compose(&self, line: &str) -> Said {
+        said(self.command(line))
+    }
+
+    fn command(&self, line: &str) -> Command {
         let host = self.node.host();
         let words: Vec<&str> = line.split(' ').collect();
         let mut command = base(&[&["-H", &host, "compose"], &words[..]].concat());
         command.current_dir(self.folder.path());
-        said(command)
+        command
     }
 
     /// The process of a service, which is empty if none runs.
@@ -104,9 +111,47 @@ fn a_restart_takes_the_services_that_ask_for_it_and_starts_no_inactive_one() {
     assert_ne!(checkout.process("web"), web);
     assert_eq!(checkout.process("batch"), batch);
 
-    checkout.compose("start").expect(0, &[]);
     checkout.compose("restart").expect(0, &[]);
     assert_eq!(checkout.process("debug"), "");
+}
+
+const WAITS: &str = "depends_on: {migrate: {condition: service_completed_successfully}}";
+
+#[test]
+fn a_run_starts_a_stopped_dependency_that_waits_for_a_job() {
+    let checkout = Checkout::with(&[
+        DB,
+        "migrate: command: ['true'], depends_on: [db]",
+        &format!("web: command: [sleep, '1000'], {WAITS}"),
+        "tests: command: [echo, passed], depends_on: [web], profiles: [tests]",
+    ]);
+    checkout.compose("up -d").expect(0, &[]);
+    checkout.compose("stop").expect(0, &[]);
+    checkout.compose("run tests").expect(0, &["passed"]);
+    assert_ne!(checkout.process("web"), "");
+}
+
+#[test]
+fn a_failed_migration_shows_its_error() {
+    let checkout = Checkout::with(&[
+        "migrate: command: [sh, -c, 'echo no such column >&2; exit 3']",
+        &format!("web: command: [sleep, '1000'], {WAITS}"),
+    ]);
+    checkout.compose("up -d").expect(1, &["| no such column"]);
+}
+
+#[test]
+fn ctrl_c_ends_the_logs_and_not_the_services() {
+    let checkout = Checkout::with(&[DB]);
+    let mut command = checkout.command("up");
+    let mut child = command.stderr(Stdio::piped()).spawn().expect("it starts");
+    let mut notes = BufReader::new(child.stderr.take().expect("a pipe")).lines();
+    assert!(notes.any(|line| line.expect("a line").starts_with("Ctrl-C")));
+    until("the command ends", || {
+        kill_process(Pid::from_child(&child), Signal::INT).expect("it is signalled");
+        child.try_wait().expect("its state").is_some()
+    });
+    assert_ne!(checkout.process("db"), "");
 }
 
 #[test]

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use dunlin_api::{LogQuery, LogRecord, Replica, ReplicaQuery};
-use dunlin_state::model::{Health, Phase, Phrase, ServiceKey};
+use dunlin_api::{JobQuery, LogQuery, LogRecord, Replica, ReplicaQuery};
+use dunlin_state::desired::Outcome;
+use dunlin_state::model::{Health, Phase, Phrase, RunId, ServiceKey};
 use tokio::time::Instant;
 
-use super::Target;
+use super::{Target, printable};
 use crate::context::Context;
+use crate::failure::Failure;
 
 /// The interval of polling replicas; progress is polled more often.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -147,6 +149,32 @@ impl Crashes {
             Vec::new()
         }
     }
+}
+
+/// Prints the end of the log of each job whose last run has failed: a migration's exit code does not say what is wrong.
+pub(super) async fn show_failed_runs(
+    targets: &[Target],
+    context: &mut Context,
+) -> Result<(), Failure> {
+    for target in targets {
+        let Some(replicas) = failed_run(&target.service, context).await else {
+            continue;
+        };
+        let name = context.display(&target.service);
+        for line in last_lines(&replicas, context).await {
+            context.out.note(format!("{name} | {}", printable(&line)))?;
+        }
+    }
+    Ok(())
+}
+
+/// The service that has the replicas of a job's last run, if that has failed.
+async fn failed_run(job: &ServiceKey, context: &Context) -> Option<ServiceKey> {
+    let mut jobs = context.client.jobs(&JobQuery::of(job)).await.ok()?;
+    let last = jobs.pop()?.runs.pop()?;
+    let run: RunId = last.run.parse().ok()?;
+    run.service(job)
+        .filter(|_| last.outcome == Some(Outcome::Failed))
 }
 
 /// The end of a running program's log. It is empty if the user may not read logs, or the node does not answer.

@@ -6,7 +6,7 @@ use std::io::{IsTerminal as _, stdin};
 use clap::Args;
 use dunlin_api::KnownService;
 use dunlin_compose::Project;
-use dunlin_state::model::ServiceKey;
+use dunlin_state::model::{MountKind, ServiceKey, VolumeMount};
 
 use crate::commands::docker::selection::{self, With};
 use crate::commands::docker::{Words, words};
@@ -98,6 +98,8 @@ pub struct ScaleArgs {
 /// What only the Compose file says about deployed services. It is empty if no file of the project is at hand.
 #[derive(Debug, Default)]
 pub(super) struct FileHints {
+    /// The services whose profiles are active.
+    active: BTreeSet<ServiceKey>,
     /// The services whose profiles are not active.
     inactive: BTreeSet<ServiceKey>,
     restarts: Vec<RestartsWith>,
@@ -120,27 +122,28 @@ impl FileHints {
             })
         });
         Self {
+            active: project.services.iter().map(|one| one.key.clone()).collect(),
             inactive: project.origin.profiles.keys().cloned().collect(),
             restarts: restarts.collect(),
         }
     }
 
-    /// The named services, or else all whose profiles are active: a verb without names must not start a debugging tool.
-    fn or_active(&self, named: &[String], all: &[KnownService], with_jobs: bool) -> Vec<String> {
-        let mut names = selection::names(all, named, With::Nothing, with_jobs);
-        if named.is_empty() {
-            names.retain(|name| !self.is_inactive(name, all));
-        }
-        names
+    fn is_inactive(&self, one: &KnownService) -> bool {
+        self.inactive.contains(&one.service)
     }
 
-    fn is_inactive(&self, name: &str, all: &[KnownService]) -> bool {
-        let known = all.iter().find(|one| one.service.name() == name);
-        known.is_some_and(|one| {
-            let whole = one.service.served_by_job();
-            self.inactive
-                .contains(whole.as_ref().unwrap_or(&one.service))
-        })
+    /// Whether the service has left the file, and one of the file has its data now. The two must not run together.
+    fn is_replaced(&self, one: &KnownService, all: &[KnownService]) -> bool {
+        let successors = all
+            .iter()
+            .filter(|other| self.active.contains(&other.service));
+        let mut taken = successors.flat_map(|other| &other.spec.volumes);
+        let is_own = |mount: &VolumeMount| {
+            let mut own = one.spec.volumes.iter();
+            mount.kind() == MountKind::Named && own.any(|own| own.source == mount.source)
+        };
+        let is_in_file = self.active.contains(&one.service) || self.is_inactive(one);
+        !is_in_file && !one.running && one.spec.job.is_none() && taken.any(is_own)
     }
 
     /// The running services that restart with one of `names`, except those in `done`.
@@ -194,12 +197,12 @@ impl StopArgs {
 }
 
 pub(super) fn start(some: &SomeServices, hints: &FileHints, all: &[KnownService]) -> Vec<Words> {
-    let names = hints.or_active(&some.services, all, true);
-    if names.is_empty() {
-        return Vec::new();
+    let mut wanted = all.to_vec();
+    if some.services.is_empty() {
+        wanted.retain(|one| !hints.is_replaced(one, all));
     }
-    let needed = selection::names(all, &names, With::Dependencies, true);
-    vec![words(["start"], &needed)]
+    let names = selection::names(&wanted, &some.services, With::Dependencies, true);
+    vec![words(["start"], &names)]
 }
 
 impl RestartArgs {
@@ -209,8 +212,13 @@ impl RestartArgs {
         hints: &FileHints,
         all: &[KnownService],
     ) -> Result<Vec<Words>, Failure> {
+        let mut wanted = all.to_vec();
+        if self.some.services.is_empty() {
+            // A restart also starts what is stopped, and that must not be a debugging tool.
+            wanted.retain(|one| !hints.is_inactive(one) && !hints.is_replaced(one, all));
+        }
         // A finished job stays finished.
-        let mut round = hints.or_active(&self.some.services, all, false);
+        let mut round = selection::names(&wanted, &self.some.services, With::Nothing, false);
         let mut done = Vec::new();
         let mut lines = Vec::new();
         while !round.is_empty() {

@@ -98,3 +98,31 @@ fn what_would_harm_is_refused() {
         assert!(failure.contains(reason), "{docker}: {failure}");
     }
 }
+
+#[test]
+fn the_former_name_of_a_database_is_not_started() {
+    let text =
+        "name: shop\nservices: {pg: {image: pg, volumes: ['data:/data']}}\nvolumes: {data: }";
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("compose.yaml");
+    std::fs::write(&file, text).unwrap();
+    let project = dunlin_compose::load(&[file], &Default::default(), &Default::default()).unwrap();
+    let stopped = |name: &str, has_data: bool| {
+        let mut one = known(name, &[]);
+        one.running = false;
+        if has_data {
+            one.spec = project.services[0].spec.clone();
+        }
+        one
+    };
+    let all = [
+        stopped("pg", true),
+        stopped("db", true),
+        stopped("extra", false),
+    ];
+    let whole = SomeServices {
+        services: Vec::new(),
+    };
+    let lines = lifecycle::start(&whole, &FileHints::of(&project), &all);
+    assert_eq!(lines, [["start", "pg", "extra"]]);
+}

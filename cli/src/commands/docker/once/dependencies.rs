@@ -55,8 +55,15 @@ pub(super) async fn of_written(
     let stay = all
         .iter()
         .filter(|known| keys.contains(&known.service) && !is_deployed(&known.service));
-    let mut steps: Vec<Words> = start(stay).into_iter().collect();
+    let starting = start(stay);
+    let mut steps = Vec::new();
     if !deployed.is_empty() {
+        // A stopped service may wait for a job of this deploy, and the job for a stopped service.
+        steps.extend(
+            starting
+                .iter()
+                .map(|line| words(["start", "--detach"], &line[1..])),
+        );
         let build = if args.build {
             "--build"
         } else {
@@ -71,6 +78,7 @@ pub(super) async fn of_written(
         );
         steps.push(line);
     }
+    steps.extend(starting);
     Ok(steps)
 }
 

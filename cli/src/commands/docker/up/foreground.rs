@@ -183,6 +183,8 @@ impl<'a> Foreground<'a> {
             tokio::select! {
                 ended = self.print(shown, true, context) => ended?,
                 () = self.until_ended(named) => Exit::Ok,
+                // The deploy's wait has caught this signal, so it no longer ends the program by itself.
+                _ = tokio::signal::ctrl_c() => return Ok(Exit::Interrupted),
             }
         };
         report(&self.endings(named).await?, context)?;
