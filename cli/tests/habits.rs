@@ -55,7 +55,8 @@ fn a_project_lives_by_the_words_of_docker() {
     run("logs db").expect(0, &["from db"]);
     run("compose start web").expect(0, &[]);
     run("rm -f web").expect(0, &["web"]);
-    run("compose pull").expect(2, &["dunlin deploy --pull always"]);
+    run("compose pull").expect(0, &[]);
+    run("compose pause").expect(2, &["dunlin stop SERVICE"]);
     run("swarm init").expect(0, &["dunlin2-"]);
     run("compose down").expect(0, &["db"]);
     run("stack rm shop").expect(5, &["shop"]);
