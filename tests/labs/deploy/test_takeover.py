@@ -98,6 +98,56 @@ def test_takeover_reads_the_host() -> None:
     assert [check["status"] for check in checks if "DOCKER-USER" in check["detail"]] == ["warn"]
 
 
+@pytest.mark.packages("docker-compose:docker-compose")
+def test_backups_keep_their_data(host: Host) -> None:
+    """a backup script neither stays with Docker's volume nor reaches a copy of the project"""
+    run("mount", "-t", "tmpfs", "tmpfs", "/var/spool")
+    db = service(SERVE, container_name="store", volumes=["rows:/d"])
+    (folder := OPTIONS.work / "shop").mkdir()
+    file, script = folder / "compose.yaml", folder / "backup.sh"
+    file.write_text(json.dumps({"services": {"db": db}, "volumes": {"rows": {}}}))
+    on_host, deploy = ["env", f"DOCKER_HOST={host.engine}"], ["deploy", "--file", str(file)]
+
+    def said(status: int, *flags: str) -> str:
+        words = [*on_host, OPTIONS.binary, "--host", host.api, *deploy, *flags]
+        done = subprocess.run(words, capture_output=True, text=True, check=False)
+        assert bool(done.returncode) == bool(status), done.stderr
+        return done.stderr
+
+    def saved() -> str:
+        return subprocess.check_output([*on_host, "sh", "-e", str(script)], text=True).strip()
+
+    run(*on_host, "docker-compose", "--file", str(file), "up", "--detach")
+    host.docker("exec", "store", "sh", "-c", "echo old >/d/row")
+    Path("/var/spool/cron").mkdir()
+    Path("/var/spool/cron/root").write_text(f"0 3 * * * {script}\n")
+    backup = f"docker stop store >&2\ndocker run --rm --network none MOUNT {IMAGE} cat /d/row\ndocker start store >&2\n"
+    script.write_text("V=shop_rows\n" + backup.replace("MOUNT", '-v "$V":/d:ro'))
+    assert "--volumes-from" in said(1, "--take-over")
+    script.write_text(backup.replace("MOUNT", "--volumes-from store:ro"))
+    for source in "shop_rows", host.docker("volume", "inspect", "-f", "{{.Mountpoint}}", "shop_rows").strip():
+        host.docker("create", "--name", "saver", "-v", f"{source}:/d", IMAGE, "true")
+        assert "saver" in said(1, "--take-over")
+        host.docker("rm", "saver")
+    said(0, "--take-over")
+    host.ask("exec", "shop/db", "--", "sh", "-c", "echo new >>/d/row")
+    run(*on_host, "docker-compose", "--file", str(file), "down", "--volumes")
+    assert saved().split() == ["old", "new"]
+
+    copy = ["--project-name", "ci"]
+    assert "reaches shop/db" in said(0, *copy)
+    host.ask("down", "shop")
+    host.ask("down", "ci")
+    assert "kept for the project shop" in said(0, *copy)
+    until("nobody has the name", lambda: "store" not in host.docker("ps", "--all", "--format", "{{.Names}}").split())
+    said(0)
+    assert saved().split() == ["old", "new"]
+
+    host.ask("down", "shop", "--volumes", "--yes")
+    said(0, *copy)
+    assert "ci/db has the container_name store" in said(1, "--project-name", "shop")
+
+
 def test_every_filter_is_read(host: Host) -> None:
     """rules of both back ends and both families count, also for an import, and an empty chain asks nothing"""
     for program in "iptables-nft", "iptables-legacy", "ip6tables-nft", "ip6tables-legacy":

@@ -13,6 +13,7 @@ mod docker;
 mod find;
 mod folders;
 mod interrupts;
+mod mentions;
 mod schedules;
 #[cfg(test)]
 mod tests;
@@ -104,8 +105,9 @@ pub(super) async fn offer(
                 "other containers use the project's volumes in Docker: {others}; nothing was changed"
             ),
             hint: Some(
-                "stop them first (a stack of Swarm with `docker stack rm`, which leaves the volumes), or start \
-                 with empty volumes: --fresh"
+                "they would go on with the old data, so remove them first (`docker rm -f`; a stack of Swarm with \
+                 `docker stack rm`, which leaves the volumes) and make them services of this file, or run them \
+                 afterwards with `--volumes-from CONTAINER_NAME`; or start with empty volumes: --fresh"
                     .to_owned(),
             ),
         });

@@ -38,8 +38,18 @@ pub(super) fn find(text: &str, overrides: &[PathBuf], context: &Context<'_>) -> 
     let variable = context.variables.get(VARIABLE);
     let variable = variable.map(|name| fitting(name));
     let variable = variable.filter(|name| !name.is_empty());
-    let named = given.or(variable);
-    if let Some(name) = named.or_else(|| of_files(text, overrides, context)) {
+    match given.or(variable) {
+        Some(name) => Named {
+            name,
+            is_of_folder: false,
+        },
+        None => own(text, overrides, context),
+    }
+}
+
+/// The name that the project has unless the command line or the variable gives one.
+pub(super) fn own(text: &str, overrides: &[PathBuf], context: &Context<'_>) -> Named {
+    if let Some(name) = of_files(text, overrides, context) {
         return Named {
             name,
             is_of_folder: false,

@@ -27,6 +27,8 @@ pub struct Origin {
     pub has_namespace: bool,
     /// Docker Compose's name for the project. It differs if the directory name has non-ASCII characters.
     pub docker_name: String,
+    /// The name that the file or its folder gives the project, if the command line or a variable gives another.
+    pub renamed_from: Option<String>,
     /// Services of the file that are not deployed, for example because their profiles are not active.
     pub left_out: Vec<ServiceKey>,
     /// The profiles of the services that are not active.
@@ -75,6 +77,7 @@ pub(super) fn parse_merged(
     let mut report = Report::new(&source);
     report.guard = Some(context.files);
     let named = naming::find(text, overrides, context);
+    let own = naming::own(text, overrides, context).name;
     let variables = named.among(context.variables);
     let context = Context {
         variables: &variables,
@@ -88,7 +91,10 @@ pub(super) fn parse_merged(
             report.look_at(choice.focus(&whole));
         }
     }
-    let project = read(text, overrides, (&context, named), &mut report);
+    let mut project = read(text, overrides, (&context, named), &mut report);
+    if let Some(project) = &mut project {
+        project.origin.renamed_from = Some(own).filter(|own| *own != project.name);
+    }
     let warnings = report.finish()?;
     Ok(Project {
         warnings,

@@ -112,6 +112,7 @@ pub fn decide(
     if !project.origin.is_manifests {
         stack::settle(&mut project, (options, facts), snapshot, &mut notes)?;
     }
+    crate::container_names::settle(&mut project, snapshot, &mut notes)?;
     links::find(&mut project, snapshot, &mut notes);
     builds::share_unchosen(&mut project, read, snapshot);
     if !builds::find(&mut project, (facts, options.is_look), snapshot) {

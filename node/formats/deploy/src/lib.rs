@@ -14,6 +14,7 @@ pub mod builds;
 mod choice;
 mod closed;
 mod clustered;
+mod container_names;
 mod contents;
 pub mod coverage;
 mod dangling;

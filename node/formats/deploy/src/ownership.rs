@@ -79,7 +79,7 @@ fn known<'s>(project: &Project, snapshot: &'s Snapshot) -> Vec<&'s KnownService>
 }
 
 /// The service's namespace and project.
-fn place(known: &KnownService) -> (&str, &str) {
+pub(crate) fn place(known: &KnownService) -> (&str, &str) {
     let project = known.project().unwrap_or_default();
     (known.service.namespace(), project)
 }
@@ -92,7 +92,7 @@ fn is_same(project: &Project, known: &KnownService) -> bool {
 }
 
 /// Projects that may be this one under another name: most of their services run the same programs.
-fn alike<'s>(project: &Project, snapshot: &'s Snapshot) -> BTreeSet<(&'s str, &'s str)> {
+pub(crate) fn alike<'s>(project: &Project, snapshot: &'s Snapshot) -> BTreeSet<(&'s str, &'s str)> {
     let mut counts: BTreeMap<(&str, &str), (usize, usize)> = BTreeMap::new();
     for known in &snapshot.services {
         let (same, all) = counts.entry(place(known)).or_default();

@@ -1,4 +1,4 @@
-//! Finds the scripts and tools that act on the project's containers through Docker, and that would miss them.
+//! Finds the scripts and tools that act on the project's containers or volumes through Docker, and that would miss them.
 //!
 //! They go on working if the container keeps its name and its host. A `container_name` or a mounted socket alone shows
 //! no such caller, and most files that have one have none.
@@ -10,6 +10,7 @@ use dunlin_compose::{Project, ProjectService};
 use dunlin_state::model::{Constraint, Mode, ServiceSpec};
 
 use super::find::{Found, docker_name, slot};
+use super::mentions::names_volume;
 use super::schedules::{self, Script, words};
 use crate::context::Context;
 use crate::failure::Failure;
@@ -24,8 +25,8 @@ const TOOL_LABELS: [&str; 6] = [
     "deck-chores.",
 ];
 
-const VERBS: [&str; 10] = [
-    "exec", "stop", "start", "restart", "pause", "kill", "cp", "run", "up", "down",
+const VERBS: [&str; 11] = [
+    "exec", "stop", "start", "restart", "pause", "kill", "cp", "run", "up", "down", "inspect",
 ];
 
 /// What would break, and the step that prevents it.
@@ -40,9 +41,13 @@ pub(super) struct Host<'a> {
     pub(super) name: &'a str,
     /// Whether the cluster has other hosts, to which a service may go.
     pub(super) has_peers: bool,
+    /// Whether Docker Compose has the project here.
+    pub(super) has_project: bool,
     pub(super) scripts: Vec<Script>,
     /// The services whose containers have volumes that only their images declare.
     pub(super) with_volumes: BTreeSet<&'a str>,
+    /// Docker's volumes that the takeover copies.
+    pub(super) copied: Vec<&'a str>,
 }
 
 pub(super) fn check(
@@ -55,11 +60,17 @@ pub(super) fn check(
     let this = snapshot.nodes.iter().find(|node| node.this);
     let containers = found.into_iter().flat_map(Found::all);
     let with_volumes = containers.filter(|container| !container.volumes.is_empty());
+    let moves = found.into_iter().flat_map(|found| &found.moves);
     let host = Host {
         name: this.map_or("NODE", |node| &node.name),
         has_peers: snapshot.nodes.len() > 1,
+        has_project: found.is_some(),
         scripts: is_here.then(schedules::read).unwrap_or_default(),
         with_volumes: with_volumes.map(|one| &*one.service).collect(),
+        copied: moves
+            .map(|one| &*one.from)
+            .filter(|from| !from.starts_with('/'))
+            .collect(),
     };
     let obstacles = obstacles(project, &host);
     if obstacles.is_empty() {
@@ -76,6 +87,7 @@ pub(super) fn check(
 
 pub(super) fn obstacles(project: &Project, host: &Host<'_>) -> BTreeSet<Obstacle> {
     let mut found: BTreeSet<Obstacle> = compose_calls(project, &host.scripts).collect();
+    found.extend(volume_calls(project, host));
     let tools = project
         .services
         .iter()
@@ -83,11 +95,16 @@ pub(super) fn obstacles(project: &Project, host: &Host<'_>) -> BTreeSet<Obstacle
     let mut is_called_by_tool = BTreeSet::new();
     for service in &project.services {
         let own = service.key.name();
-        let given = service.spec.policy.container_name.as_ref();
+        let given = service.written.container_name.as_ref();
+        if given.is_some() && service.spec.policy.container_name.is_none() && !host.has_project {
+            // The name is another project's, and so are its callers.
+            continue;
+        }
         // Compose 1 wrote underscores.
         let [usual, older] = ["-", "_"].map(|sign| [docker_name(project), own, "1"].join(sign));
         let is_older = host.scripts.iter().any(|one| calls(&one.text, &older));
         let name = given.unwrap_or(if is_older { &older } else { &usual });
+        found.extend(health_calls(&host.scripts, name));
         let script = host.scripts.iter().find(|one| calls(&one.text, name));
         let mut others = tools.clone().filter(|tool| tool.key != service.key);
         let tool = others.find(|tool| is_told(&tool.spec, name));
@@ -97,12 +114,7 @@ pub(super) fn obstacles(project: &Project, host: &Host<'_>) -> BTreeSet<Obstacle
             .or(tool.map(|one| one.key.name()));
         if let Some(caller) = caller {
             let what = format!("{caller} calls the container {name}");
-            if given.is_none() {
-                found.insert(Obstacle {
-                    what: format!("{what}, which would get another name"),
-                    step: format!("give {own} `container_name: {name}`"),
-                });
-            }
+            found.extend(loses_name(service, name, &what));
             found.extend(host.may_leave(service, &what));
         } else if let Some(label) = tool_label(&service.spec) {
             let what = format!("a tool finds the container of {own} by its label {label}");
@@ -151,6 +163,78 @@ impl Host<'_> {
     }
 }
 
+fn loses_name(service: &ProjectService, name: &str, what: &str) -> Option<Obstacle> {
+    let own = service.key.name();
+    let step = match service.written.container_name {
+        None => format!("give {own} `container_name: {name}`"),
+        // The deploy has said which project has it.
+        Some(_) => {
+            format!("give {own} a `container_name` that no other project has, and call that")
+        }
+    };
+    let is_lost = service.spec.policy.container_name.is_none();
+    is_lost.then(|| Obstacle {
+        what: format!("{what}, which would get another name"),
+        step,
+    })
+}
+
+/// The scripts and services that would go on with Docker's volume, which no longer changes.
+fn volume_calls(project: &Project, host: &Host<'_>) -> Vec<Obstacle> {
+    let services: Vec<Script> = project.services.iter().map(as_script).collect();
+    let mut found = Vec::new();
+    for script in host.scripts.iter().chain(&services) {
+        let volumes = host.copied.iter();
+        let named = volumes.filter(|volume| names_volume(script, &host.scripts, volume));
+        found.extend(named.map(|volume| Obstacle {
+            what: format!(
+                "{} uses Docker's volume {volume}, which would keep the old data",
+                script.path
+            ),
+            step: format!(
+                "in {}, reach the data through its container, at the path that it has there: `docker run \
+                 --volumes-from CONTAINER_NAME`; a service of the file can mount the volume itself",
+                script.path
+            ),
+        }));
+    }
+    found
+}
+
+/// What a service mounts of its host, and what it is told to do with Docker's socket.
+fn as_script(service: &ProjectService) -> Script {
+    let spec = &service.spec;
+    let mut lines: Vec<String> = spec.volumes.iter().map(|one| one.source.clone()).collect();
+    if holds_socket(spec) {
+        lines.push([&spec.entrypoint[..], &spec.command].concat().join(" "));
+        let settings = spec.environment.iter().chain(&spec.labels);
+        lines.extend(settings.map(|(key, value)| format!("{key} {value}")));
+    } else {
+        // A scheduler reads its jobs from the labels of other containers.
+        let jobs = spec.labels.iter().filter(|_| tool_label(spec).is_some());
+        lines.extend(jobs.map(|(key, value)| format!("{key} {value}")));
+    }
+    Script::new(service.key.name(), &lines.join("\n"))
+}
+
+/// Dunlin runs health checks itself, so the engine knows no result.
+fn health_calls(scripts: &[Script], name: &str) -> impl Iterator<Item = Obstacle> {
+    let reads = move |line: &str| line.contains("State.Health") && calls(line, name);
+    let reading = scripts
+        .iter()
+        .filter(move |one| one.text.lines().any(reads));
+    reading.map(move |script| Obstacle {
+        what: format!(
+            "{} asks Docker for the health of {name}, which only Dunlin would know",
+            script.path
+        ),
+        step: format!(
+            "in {}, run the check itself: `docker exec {name} COMMAND`",
+            script.path
+        ),
+    })
+}
+
 fn holds_socket(spec: &ServiceSpec) -> bool {
     let mut mounts = spec.volumes.iter();
     mounts.any(|mount| mount.source.ends_with("/docker.sock"))
@@ -197,7 +281,11 @@ fn calls(text: &str, name: &str) -> bool {
     };
     let mut direct = docker_calls(text).filter(|call| !is_compose(call));
     // The arguments of `docker run` name an image, which often has a container's name.
-    direct.any(|call| call.get(1) != Some(&"run") && call.iter().any(is_meant))
+    direct.any(|call| {
+        let mut pairs = call.array_windows();
+        pairs.any(|[flag, word]| *flag == "--volumes-from" && is_meant(word))
+            || call.get(1) != Some(&"run") && call.iter().any(is_meant)
+    })
 }
 
 /// Docker Compose would act on its stopped containers, or start them beside the cluster's.
@@ -207,7 +295,12 @@ fn compose_calls(project: &Project, scripts: &[Script]) -> impl Iterator<Item = 
         move |path: &str| folder.is_some_and(|own| std::path::Path::new(path).starts_with(own));
     let calling = scripts.iter().filter(move |script| {
         let is_about_project = is_inside(&script.path) || words(&script.text).any(is_inside);
-        is_about_project && docker_calls(&script.text).any(|call| is_compose(&call))
+        let all: Vec<&str> = words(&script.text).collect();
+        let is_named = all.array_windows().any(|[flag, name]| {
+            matches!(*flag, "-p" | "--project-name" | "COMPOSE_PROJECT_NAME")
+                && *name == docker_name(project)
+        });
+        (is_about_project || is_named) && docker_calls(&script.text).any(|call| is_compose(&call))
     });
     calling.map(|script| Obstacle {
         what: format!(
@@ -232,8 +325,10 @@ mod tests {
         let host = Host {
             name: "a",
             has_peers,
+            has_project: true,
             scripts: vec![Script::new("/etc/cron.d/x", script)],
             with_volumes: BTreeSet::new(),
+            copied: vec!["shop_data"],
         };
         let steps = obstacles(&project, &host).into_iter().map(|one| one.step);
         steps.collect::<Vec<_>>().join("; ")
@@ -269,6 +364,47 @@ mod tests {
             assert_eq!(steps(services, script, true), expected, "{script}");
         }
         assert_eq!(steps(named, dump, false), "");
+    }
+
+    #[test]
+    fn a_caller_of_what_stays_behind_is_told_the_step() {
+        let db = "db: {image: pg, container_name: store, volumes: ['data:/d']}";
+        let unnamed = "db: {image: pg, volumes: ['data:/d']}";
+        let save = "docker run -v shop_data:/d base";
+        let tool = format!("{db}, cron: {{image: a, command: '{save}', {SOCKET}}}");
+        let job = "db: {image: pg, labels: ['ofelia.job-run.save.volume=shop_data:/d']}";
+        let bound = "save: {image: a, volumes: ['/var/lib/docker/volumes/shop_data/_data:/d']}";
+        let health = "docker inspect -f '{{.State.Health.Status}}' store";
+        for (services, script, expected) in [
+            (db, save, "--volumes-from"),
+            (&tool, "", "in cron, reach the data"),
+            (job, "", "in db, reach the data"),
+            (bound, "", "in save, reach the data"),
+            (
+                unnamed,
+                "docker run --volumes-from shop-db-1:ro base",
+                "container_name: shop-db-1",
+            ),
+            (db, health, "docker exec store COMMAND"),
+            (db, "docker compose -p shop exec db true", "dunlin compose"),
+            (
+                db,
+                "DC='docker-compose -f /srv/shop/c.yml'\n$DC stop",
+                "dunlin compose",
+            ),
+        ] {
+            assert!(
+                steps(services, script, false).contains(expected),
+                "{services}: {script}"
+            );
+        }
+        for script in [
+            "docker run --volumes-from store base",
+            "docker inspect -f '{{.State.Running}}' store",
+            "docker compose -p blog stop",
+        ] {
+            assert_eq!(steps(db, script, true), "", "{script}");
+        }
     }
 
     #[test]

@@ -9,6 +9,7 @@ use dunlin_state::model::{
 use serde::Deserialize;
 
 use super::docker::{docker, first};
+use super::mentions::volume_at;
 use crate::context::Context;
 use crate::failure::Failure;
 
@@ -21,7 +22,7 @@ pub(super) struct Found {
     /// The services that write to these folders.
     pub(super) services: Vec<ServiceKey>,
     pub(super) moves: Vec<Move>,
-    /// Names of running containers that block the takeover: they use these volumes and belong to another project, or to
+    /// Names of containers that block the takeover: they use these volumes and belong to another project, or to
     /// a Swarm stack, which would restart them.
     pub(super) others: Vec<String>,
     /// The `container_name` of each service that has one.
@@ -142,9 +143,9 @@ pub(super) async fn find(
     }
     let others = others(&containers, &moves).await?;
     let containers = steps(project, containers);
-    let policies = project.services.iter().map(|one| &one.spec.policy);
+    let written = project.services.iter().map(|one| &one.written);
     Ok(Some(Found {
-        names: policies
+        names: written
             .filter_map(|one| one.container_name.clone())
             .collect(),
         containers,
@@ -160,12 +161,29 @@ async fn others(containers: &[Container], moves: &[Move]) -> Result<Vec<String>,
     }
     let filters: Vec<String> = moves.iter().map(|m| format!("volume={}", m.from)).collect();
     let filters = filters.iter().flat_map(|filter| ["--filter", filter]);
-    let words = ["ps", "--no-trunc", "--format", "{{.ID}} {{.Names}}"];
+    // A stopped container may be one that a cron job starts.
+    let words = [
+        "ps",
+        "--no-trunc",
+        "--all",
+        "--format",
+        "{{.ID}} {{.Names}}",
+    ];
     let words: Vec<&str> = words.into_iter().chain(filters).collect();
-    let running = docker(&words).await?;
-    let running = running.lines().filter_map(|line| line.split_once(' '));
-    let others = running.filter(|(id, _)| containers.iter().all(|c| c.id != *id));
-    Ok(others.map(|(_, name)| name.to_owned()).collect())
+    let by_name = docker(&words).await?;
+    let format = "{{.ID}} {{.Names}} {{.Mounts}}";
+    let all = docker(&["ps", "--all", "--no-trunc", "--format", format]).await?;
+    let by_path = all.lines().filter(|line| {
+        let mut volumes = line.split([' ', ',']).filter_map(volume_at);
+        volumes.any(|volume| moves.iter().any(|one| one.from == volume))
+    });
+    let users = by_name.lines().chain(by_path);
+    let users = users.filter_map(|line| line.split_once(' '));
+    let others = users.filter(|(id, _)| containers.iter().all(|c| c.id != *id));
+    let names: BTreeSet<&str> = others
+        .filter_map(|(_, rest)| rest.split(' ').next())
+        .collect();
+    Ok(names.into_iter().map(str::to_owned).collect())
 }
 
 #[derive(Deserialize)]

@@ -1,6 +1,6 @@
 //! Reads what this host runs on a schedule: cron jobs, systemd's timers, and the scripts that they name.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 const CRON_FOLDERS: [&str; 7] = [
@@ -21,7 +21,7 @@ const MAX_BYTES: u64 = 256 * 1024;
 #[derive(Debug, Clone)]
 pub(super) struct Script {
     pub(super) path: String,
-    /// Without comments.
+    /// Without comments, and with the values of its constants.
     pub(super) text: String,
 }
 
@@ -33,7 +33,7 @@ impl Script {
         let lines: Vec<&str> = lines.collect();
         Self {
             path: path.into(),
-            text: lines.join("\n").replace("\\\n", " "),
+            text: fill_in(&lines.join("\n").replace("\\\n", " ")),
         }
     }
 
@@ -45,6 +45,68 @@ impl Script {
         let text = std::fs::read_to_string(path).ok()?;
         Some(Self::new(path.display().to_string(), &text))
     }
+}
+
+pub(super) struct Variable<'a> {
+    pub(super) name: &'a str,
+    default: Option<&'a str>,
+    pub(super) after: &'a str,
+}
+
+fn is_of_name(c: char) -> bool {
+    c.is_ascii_alphanumeric() || c == '_'
+}
+
+/// Reads what follows a `$`.
+pub(super) fn split_variable(text: &str) -> Variable<'_> {
+    let braced = text.strip_prefix('{').and_then(|rest| rest.split_once('}'));
+    let inner = braced.map_or(text, |(inner, _)| inner);
+    let rest = inner.trim_start_matches(is_of_name);
+    Variable {
+        name: &inner[..inner.len() - rest.len()],
+        default: braced.and(rest.strip_prefix(":-")),
+        after: braced.map_or(rest, |(_, after)| after),
+    }
+}
+
+/// Replaces the variables whose values the script itself has assigned.
+fn fill_in(text: &str) -> String {
+    let mut known: BTreeMap<&str, String> = BTreeMap::new();
+    let mut seen = BTreeSet::new();
+    let mut filled = String::new();
+    for command in text.split_inclusive(['\n', ';']) {
+        filled += &replace(command, &known);
+        let Some((left, right)) = command.split_once('=') else {
+            continue;
+        };
+        let name = left.split_whitespace().last().unwrap_or_default();
+        let value = match right.strip_prefix(['"', '\'']) {
+            Some(quoted) => quoted.split(['"', '\'']).next(),
+            None => right.split([' ', '\t', '\n', ';']).next(),
+        };
+        let value = replace(value.unwrap_or_default(), &known);
+        // A variable that is assigned twice may have either value.
+        if seen.insert(name) && name.chars().all(is_of_name) && !value.contains(['(', '`']) {
+            known.insert(name, value);
+        } else {
+            known.remove(name);
+        }
+    }
+    filled
+}
+
+fn replace(text: &str, known: &BTreeMap<&str, String>) -> String {
+    let mut parts = text.split('$');
+    let mut replaced = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let variable = split_variable(part);
+        let value = known.get(variable.name).map(String::as_str);
+        replaced.extend(match value.or(variable.default) {
+            Some(value) => [value, variable.after],
+            None => ["$", part],
+        });
+    }
+    replaced
 }
 
 /// The words of a shell command, without quotes and operators.
