@@ -6,23 +6,31 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::Uri;
 use dunlin_state::model::RuntimeKind;
-use dunlin_workloads::{RuntimeCommand, RuntimeEvent};
+use dunlin_workloads::{RuntimeCommand, RuntimeEvent, WorkloadId};
 use tokio::net::TcpListener;
 
 use super::support::{Lab, node};
 use super::{CleanUp, Way, container, containers_of, docker, lab, lab_over, wait_for_offer};
 
-/// The container's address may have changed, so the restart counts as an exit. The next attempt takes over the running
-/// container.
+async fn expect_outside_stop(lab: &mut Lab, id: &WorkloadId) {
+    let event = lab.next().await;
+    let is_expected = matches!(&event, RuntimeEvent::StoppedOutside(found) if found == id);
+    assert!(is_expected, "{event:?}");
+}
+
+/// The container's address may have changed, so its start is reported again.
 #[tokio::test]
 async fn a_container_that_others_restart_is_taken_over() {
     let Some(mut lab) = lab().await else { return };
     let _clean = CleanUp(lab.config.node);
     let spec = container("date >> /tmp/starts; cat /tmp/starts | wc -l; exec sleep 1000");
-    let running = lab.start(0, spec.clone()).await;
+    let running = lab.start(0, spec).await;
     docker(&["restart", "--time", "0", &running.workload]);
-    lab.expect_exit(&running.id, 137).await;
-    let next = lab.start_attempt(0, 1, spec).await;
+    expect_outside_stop(&mut lab, &running.id).await;
+    let RuntimeEvent::Started(next) = lab.next().await else {
+        panic!("the start is not reported");
+    };
+    assert_eq!(next.id, running.id);
     assert_eq!(next.workload, running.workload);
     let starts = docker(&["exec", &next.workload, "cat", "/tmp/starts"]);
     assert_eq!(starts.lines().count(), 2, "it was not started again");
@@ -85,6 +93,14 @@ async fn an_orderly_end_counts_only_when_it_came_by_itself() {
     let stopped = lab.start(0, polite.clone()).await;
     lab.wait_for_line(&stopped.id, "up").await;
     docker(&["stop", &stopped.workload]);
+    expect_outside_stop(&mut lab, &stopped.id).await;
+    // The core answers like this for a service that does not stay stopped.
+    let stop = RuntimeCommand::Stop {
+        id: stopped.id.clone(),
+        signal: None,
+        grace_ms: 5_000,
+    };
+    lab.send(stop).await;
     lab.expect_exit(&stopped.id, 143).await;
 
     let asked = lab.start(1, polite.clone()).await;
