@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bollard::models::Network;
@@ -23,7 +23,7 @@ const MAX_SUBNETS: usize = 4_096;
 /// Subnets of the engine's networks, as last listed.
 #[derive(Debug, Default)]
 pub(super) struct Networks {
-    subnets: Mutex<Vec<Cidr>>,
+    newest: Mutex<Listing>,
     /// Whether a listing has ever succeeded.
     are_known: AtomicBool,
     listed: Mutex<Option<Instant>>,
@@ -32,11 +32,32 @@ pub(super) struct Networks {
     pub(super) taken: watch::Sender<Vec<Cidr>>,
 }
 
+#[derive(Debug, Default)]
+struct Listing {
+    begun: Option<Instant>,
+    subnets: Vec<Cidr>,
+}
+
 impl Networks {
+    fn newest(&self) -> MutexGuard<'_, Listing> {
+        self.newest.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Listings overlap. One that began before a bridge was made may end last, and must not make strangers of the
+    /// bridge's first containers.
+    fn note(&self, begun: Instant, subnets: Vec<Cidr>) {
+        let begun = Some(begun);
+        let mut newest = self.newest();
+        if begun >= newest.begun {
+            *newest = Listing { begun, subnets };
+        }
+        self.are_known.store(true, Ordering::Release);
+    }
+
     /// Whether an address is in one of the networks. A miss requests a refresh, because the list may be stale.
     pub(super) fn contain(&self, address: IpAddr) -> bool {
-        let subnets = self.subnets.lock().unwrap_or_else(PoisonError::into_inner);
-        let found = subnets.iter().any(|subnet| subnet.contains(address));
+        let newest = self.newest();
+        let found = newest.subnets.iter().any(|subnet| subnet.contains(address));
         if !found {
             self.wanted.notify_one();
         }
@@ -44,8 +65,7 @@ impl Networks {
     }
 
     pub(super) fn all(&self) -> Vec<Cidr> {
-        let subnets = self.subnets.lock().unwrap_or_else(PoisonError::into_inner);
-        Cidr::joined(subnets.iter().copied())
+        Cidr::joined(self.newest().subnets.iter().copied())
     }
 
     pub(super) fn are_known(&self) -> bool {
@@ -63,7 +83,8 @@ impl Networks {
 
     /// Updates the subnets from the engine's networks.
     pub(super) async fn list(&self, engine: &Engine) {
-        *self.listed.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        let begun = Instant::now();
+        *self.listed.lock().unwrap_or_else(PoisonError::into_inner) = Some(begun);
         // Before the list, so that a new bridge does not count as a route of the host.
         let of_host = super::subnets::of_host();
         match engine
@@ -85,8 +106,7 @@ impl Networks {
                     .flat_map(subnets)
                     .take(MAX_SUBNETS)
                     .collect();
-                *self.subnets.lock().unwrap_or_else(PoisonError::into_inner) = found;
-                self.are_known.store(true, Ordering::Release);
+                self.note(begun, found);
             }
             Err(error) => debug!(%error, "the engine's networks cannot be listed"),
         }
@@ -129,6 +149,18 @@ mod tests {
     }
 
     #[test]
+    fn a_slow_listing_does_not_undo_a_later_one() {
+        let networks = Networks::default();
+        let address = [10, 94, 0, 9].into();
+        let first = Instant::now();
+        networks.note(first + PAUSE, subnets(&network("bridge", "10.94.0.0/24")));
+        networks.note(first, Vec::new());
+        assert!(networks.contain(address));
+        networks.note(first + 2 * PAUSE, Vec::new());
+        assert!(!networks.contain(address));
+    }
+
+    #[test]
     fn bridges_hold_containers_and_other_networks_may_hold_anyone() {
         let networks = Networks::default();
         let lists = [
@@ -138,7 +170,7 @@ mod tests {
             network("bridge", "0.0.0.0/0"),
             network("bridge", "nonsense"),
         ];
-        *networks.subnets.lock().unwrap() = lists.iter().flat_map(subnets).collect();
+        networks.note(Instant::now(), lists.iter().flat_map(subnets).collect());
         for (address, inside) in [
             ("172.17.255.1", true),
             ("::ffff:172.17.0.9", true),
