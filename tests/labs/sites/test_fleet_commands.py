@@ -182,7 +182,10 @@ compose cp web:{work}/words {work}/copy ! name one
 compose stop
 compose start
 compose restart
+compose build
+compose pull
 compose up -d
+compose scale web=1
 run --name sign-{site} --constraint node.labels.zone=={site} -- sleep 999
 rm sign-{site}
 upgrade --monitor 1s {work}/new
