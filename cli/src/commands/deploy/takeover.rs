@@ -98,20 +98,7 @@ pub(super) async fn offer(
         }
         return Ok(Takeover(found.only_names()));
     }
-    if !found.others.is_empty() {
-        let others = found.others.join(", ");
-        return Err(Failure::Refused {
-            message: format!(
-                "other containers use the project's volumes in Docker: {others}; nothing was changed"
-            ),
-            hint: Some(
-                "they would go on with the old data, so remove them first (`docker rm -f`; a stack of Swarm with \
-                 `docker stack rm`, which leaves the volumes) and make them services of this file, or run them \
-                 afterwards with `--volumes-from CONTAINER_NAME`; or start with empty volumes: --fresh"
-                    .to_owned(),
-            ),
-        });
-    }
+    check_others(&found.others)?;
     variables::compare(project, &found, context)?;
     let (what, question, hint) = found.offer();
     if !args.take_over && !asks(&what, question, context)? {
@@ -136,6 +123,25 @@ pub(super) async fn offer(
         });
     }
     Ok(Takeover(Some(found)))
+}
+
+/// Refuses if containers outside the project use its volumes.
+fn check_others(others: &[String]) -> Result<(), Failure> {
+    if !others.is_empty() {
+        let others = others.join(", ");
+        return Err(Failure::Refused {
+            message: format!(
+                "other containers use the project's volumes in Docker: {others}; nothing was changed"
+            ),
+            hint: Some(
+                "they would go on with the old data, so remove them first (`docker rm -f`; a stack of Swarm with \
+                 `docker stack rm`, which leaves the volumes) and make them services of this file, or run them \
+                 afterwards with `--volumes-from CONTAINER_NAME`; or start with empty volumes: --fresh"
+                    .to_owned(),
+            ),
+        });
+    }
+    Ok(())
 }
 
 /// Whether a plan's refusal is about a port or route that would open, which no copied data can change.
