@@ -201,7 +201,7 @@ fn volume_calls(project: &Project, host: &Host<'_>) -> Vec<Obstacle> {
     found
 }
 
-/// What a service mounts of its host, and what it is told to do with Docker's socket.
+/// A service's mounts of host paths, and the settings that may name containers for it to act on through Docker's socket.
 fn as_script(service: &ProjectService) -> Script {
     let spec = &service.spec;
     let mut lines: Vec<String> = spec.volumes.iter().map(|one| one.source.clone()).collect();
@@ -245,7 +245,7 @@ fn tool_label(spec: &ServiceSpec) -> Option<&str> {
     labels.find(|label| TOOL_LABELS.iter().any(|tool| label.starts_with(tool)))
 }
 
-/// Whether a service that has Docker's socket is told to act on this container.
+/// Whether the settings of a service with Docker's socket name this container.
 fn is_told(tool: &ServiceSpec, name: &str) -> bool {
     let mut settings = tool.environment.iter().chain(&tool.labels);
     let command = [&tool.entrypoint[..], &tool.command].concat().join(" ");

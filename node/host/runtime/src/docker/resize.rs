@@ -20,7 +20,8 @@ impl Inner {
         let engine = self
             .client()
             .ok_or("the container engine does not answer")?;
-        let (name, mut wanted) = (self.container_of(id), limits(spec.limit));
+        let name = self.container_of(id);
+        let mut wanted = limits(spec.limit);
         if spec.limit_bounds.is_some() && spec.limit.cpu_millis > 0 {
             // The engine cannot remove a limit, so a maximum above what the host has becomes all of its cores.
             let cores = std::thread::available_parallelism()

@@ -59,7 +59,8 @@ pub(super) enum Carried {
 
 impl Streams {
     pub(super) async fn carry(self, stdio: &mut ExecStdio) -> Carried {
-        let (engine, program) = (&self.engine, &self.program);
+        let engine = &self.engine;
+        let program = &self.program;
         let feeding = async {
             if let Some(size) = self.terminal {
                 program.resize(engine, size).await;
