@@ -97,6 +97,7 @@ def build() -> dict[str, TestProgram]:
             programs[name] = TestProgram(path, Path(message["manifest_path"]).parent)
     # As in .cargo/config.toml, since the programs run without cargo.
     os.environ.setdefault("RUST_MIN_STACK", str(8 << 20))
+    os.environ.setdefault("PROPTEST_RNG_SEED", "1")
     # Most tests wait for daemons and containers, so two at a time would leave a small machine idle.
     os.environ.setdefault("RUST_TEST_THREADS", str(max(4, len(os.sched_getaffinity(0)))))
     return programs

@@ -13,6 +13,10 @@ pub(super) fn event_place(source: &Source, span: Span) -> Position {
         let line = source.line(number(start.line())).unwrap_or_default();
         line.trim_end().chars().count().saturating_sub(start.col())
     };
+    if number(start.line()) > source.last_line() {
+        // An empty key or value at the end of the input.
+        return fault_place(source, &start).0;
+    }
     Position {
         line: number(start.line()),
         column: number(start.col() + 1),

@@ -80,6 +80,12 @@ fn keys_that_are_no_text() {
     refused("<<: a\nservices: {}\n", "'<<' takes");
 }
 
+#[test]
+fn an_empty_key_at_the_end_is_on_the_last_line() {
+    let errors = parse_text("services: {a: {image: a}}\n?").expect_err("an empty key");
+    assert_eq!(errors[0].at.line, 2, "{}", shown(&errors));
+}
+
 const TOKENS: &[&str] = &[
     "services",
     ":",
