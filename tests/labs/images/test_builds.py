@@ -197,3 +197,31 @@ def test_shared_build(engine: str) -> None:
     assert (shop.count("build"), shop.count("save"), shop.revisions()) == (0, 0, revisions)
     shop.dunlin(shop.laptop, "compose build")
     shop.deploys(shop.laptop, "--no-build", "3", "worker")
+
+
+@pytest.mark.long
+@pytest.mark.packages("docker-registry:docker-registry")
+@engines.each("docker", "containerd")
+def test_other_services_image(engine: str) -> None:
+    """a renamed service keeps its image, and a service that only names another's build gets the one at hand"""
+    shop = Shop()
+    laptop = shop.laptop
+    on_b = {"placement": {"constraints": ["node.hostname==b"]}}
+    shop.write(web={"image": TAG, "deploy": on_b})
+    shop.publish("1")
+    shop.deploys(shop.a, "", "1")
+    shop.publish("2")
+    shop.write(portal={"image": TAG, "deploy": on_b})
+    shop.deploys(shop.a, "--remove-orphans", "1", "portal")
+
+    shop.write(portal={"image": TAG, "build": "."}, worker={"image": TAG})
+    shop.edit("deployed")
+    shop.deploys(laptop, "--build", "deployed", "worker")
+    shop.edit("built")
+    assert shop.dunlin(laptop, "compose run -T worker cat /version") == "deployed"
+    shop.dunlin(laptop, "compose build")
+    assert shop.dunlin(laptop, "compose run -T worker cat /version") == "built"
+    shop.edit("not built")
+    shop.deploys(laptop, "worker", "built", "worker")
+    assert shop.a.ask("-n", "shop", "exec", "portal", "cat", "/version") == "deployed"
+    shop.deploys(laptop, "--pull always worker", "2", "worker")

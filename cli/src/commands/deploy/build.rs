@@ -4,6 +4,7 @@
 //! receives the image unless it uses the same engine, and passes it on to the nodes that need it. The tag identifies
 //! the image's content: a deploy replaces the replicas only if a file has changed.
 
+pub(super) mod borrowed;
 mod local;
 mod origin;
 mod survey;

@@ -107,24 +107,14 @@ impl Draft {
         &mut self,
         context: &mut Context,
     ) -> Result<Option<Decision>, Failure> {
-        let step = if self.submission.options.is_look {
-            SubmissionStep::Plan
-        } else {
-            SubmissionStep::Decide
-        };
-        let decision = match self
-            .send(
-                SubmissionQuery {
-                    step,
-                    ..SubmissionQuery::default()
-                },
-                context,
-            )
-            .await?
+        let mut decision = self.ask_decision(context).await?;
+        if let Some(first) = &decision
+            && Box::pin(self.borrow_images(first, context)).await?
         {
-            SubmissionAnswer::Decided(decision) => *decision,
-            SubmissionAnswer::Absent => return Ok(None),
-            _ => return Err(unexpected()),
+            decision = self.ask_decision(context).await?;
+        }
+        let Some(decision) = decision else {
+            return Ok(None);
         };
         self.submission.images.clone_from(&decision.images);
         let stopped = decision.request.services.iter().filter(|one| one.stopped);
@@ -141,6 +131,45 @@ impl Draft {
             context,
         )?;
         Ok(Some(decision))
+    }
+
+    async fn ask_decision(&mut self, context: &mut Context) -> Result<Option<Decision>, Failure> {
+        let step = if self.submission.options.is_look {
+            SubmissionStep::Plan
+        } else {
+            SubmissionStep::Decide
+        };
+        let query = SubmissionQuery {
+            step,
+            ..SubmissionQuery::default()
+        };
+        match self.send(query, context).await? {
+            SubmissionAnswer::Decided(decision) => Ok(Some(*decision)),
+            SubmissionAnswer::Absent => Ok(None),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Adds the [borrowed images](build::borrowed) that this machine has, and returns whether there are any.
+    async fn borrow_images(
+        &mut self,
+        decision: &Decision,
+        context: &mut Context,
+    ) -> Result<bool, Failure> {
+        let options = &self.submission.options;
+        let names = match &self.project {
+            Some(project) => build::borrowed::names(project, options)?,
+            None => Vec::new(),
+        };
+        if names.is_empty() {
+            return Ok(false);
+        }
+        let whole = file::read_all(&self.file, &decision.project.namespace, context)?;
+        let decided = &decision.request.services;
+        let images = build::borrowed::images(&whole, &names, decided, options, context).await?;
+        let are_any = !images.is_empty();
+        self.submission.built.extend(images);
+        Ok(are_any)
     }
 
     /// The Compose project with the specifications that the daemon would write.

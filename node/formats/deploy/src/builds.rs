@@ -11,6 +11,7 @@ use dunlin_state::model::{Constraint, ConstraintOp, ImageRef, ServiceKey, Servic
 
 use crate::{Built, Facts, images, migration, pin};
 
+pub use crate::images::siblings;
 pub use crate::pods::with_parts;
 pub use command::{name_contexts, order, words};
 
@@ -117,22 +118,40 @@ fn share_by_name(project: &mut Project, made: &[(String, ServiceSpec, bool)], sn
     }
 }
 
-/// A service that names the build of one that is left out keeps the deployed build. `whole` has all services of the file.
-pub(crate) fn share_unchosen(project: &mut Project, whole: &Project, snapshot: &Snapshot) {
-    let is_chosen = |one: &ProjectService| {
-        let mut chosen = project.services.iter();
-        chosen.any(|other| other.written.name == one.written.name)
+/// The service that builds the image which `service` names, if no chosen one does. `whole` has all services of the file.
+pub fn unchosen_builder<'w>(
+    service: &ProjectService,
+    chosen: &Project,
+    whole: &'w Project,
+) -> Option<&'w ProjectService> {
+    let named = &service.spec.image;
+    if service.build.is_some() || ImageRef::new(named).digest.is_some() {
+        return None;
+    }
+    let builds_it = |one: &&ProjectService| {
+        one.build.is_some() && ImageRef::is_same_tag(&name_of(whole, one), named)
     };
-    let builders = whole.services.iter().filter(|one| one.build.is_some());
-    let builders: Vec<&ProjectService> = builders.filter(|one| !is_chosen(one)).collect();
-    for service in &mut project.services {
-        let named = &service.spec.image;
-        let is_plain = service.build.is_none() && ImageRef::new(named).digest.is_none();
-        let mut builders = builders.iter().filter(|_| is_plain);
-        let Some(builder) = builders.find(|one| ImageRef::is_same_tag(&name_of(whole, one), named))
-        else {
+    let is_chosen = chosen.services.iter().any(|one| builds_it(&one));
+    whole.services.iter().find(builds_it).filter(|_| !is_chosen)
+}
+
+/// A service that names the build of one that is left out keeps the deployed build, unless the caller has another image.
+pub(crate) fn share_unchosen(
+    project: &mut Project,
+    whole: &Project,
+    facts: &Facts,
+    snapshot: &Snapshot,
+) {
+    let builder_of = |one| unchosen_builder(one, project, whole);
+    let builders: Vec<Option<&ProjectService>> = project.services.iter().map(builder_of).collect();
+    for (service, builder) in project.services.iter_mut().zip(builders) {
+        let Some(builder) = builder else {
             continue;
         };
+        if facts.built.contains_key(&service.key) {
+            service.build.clone_from(&builder.build);
+            continue;
+        }
         let known = images::deployed(&service.key, snapshot).or(snapshot.service(&builder.key));
         let prefix = tagged(&name_of(whole, builder), "");
         if let Some(known) = known.filter(|known| known.spec.image.starts_with(&prefix)) {

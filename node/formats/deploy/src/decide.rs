@@ -114,7 +114,7 @@ pub fn decide(
     }
     crate::container_names::settle(&mut project, snapshot, &mut notes)?;
     links::find(&mut project, snapshot, &mut notes);
-    builds::share_unchosen(&mut project, read, snapshot);
+    builds::share_unchosen(&mut project, read, facts, snapshot);
     if !builds::find(&mut project, (facts, options.is_look), snapshot) {
         return Err(Undecided::Builds(Box::new(project)));
     }

@@ -1,6 +1,6 @@
 //! Resolves the tags of images to digests once for each deploy, so that all nodes run the same image.
 //!
-//! A tag that the service already uses keeps its digest, so deploying the same file again changes nothing, unless a
+//! A tag that the project already uses keeps its digest, so deploying the same file again changes nothing, unless a
 //! newer image was pulled or built under that tag on the connected node. `--pull always`, `pull_policy: always` and
 //! `dunlin restart` ask the registry again. A new tag gets the digest of the connected node's image, as with Docker
 //! Compose, or else the registry's. A tag that neither the registry nor any node has is an error before anything is
@@ -174,9 +174,10 @@ fn look_up<'f>(
     }
     let mut lookups = Lookups::default();
     for (image, users) in users {
+        let known = users.values().find_map(|one| one.known.clone());
         let want = Wanted {
             newest: users.values().any(|one| one.newest),
-            known: users.values().find_map(|one| one.known.clone()),
+            known: known.or_else(|| known_in_project(image, project, snapshot)),
             pushed: users.values().find_map(|one| one.pushed.clone()),
         };
         let Some(answer) = lookups.ask(question(image, &want, when), facts) else {
@@ -423,6 +424,28 @@ fn known(service: &ProjectService, snapshot: &Snapshot) -> Option<Option<Deploye
         digest: digest.to_owned(),
     });
     ImageRef::is_same_tag(&known.spec.image, &service.spec.image).then_some(deployed)
+}
+
+/// The deployed services of a project, also those that have left its file or are not chosen. The last changed is first.
+pub fn siblings<'s>(project: &Project, snapshot: &'s Snapshot) -> Vec<&'s KnownService> {
+    let is_own = |known: &&KnownService| {
+        known.service.namespace() == project.namespace
+            && known.spec.policy.project.as_ref() == Some(&project.name)
+            && !known.service.is_one_off()
+    };
+    let mut all: Vec<&KnownService> = snapshot.services.iter().filter(is_own).collect();
+    all.sort_by_key(|known| std::cmp::Reverse(known.changed_at));
+    all
+}
+
+/// The content that another service of the project has under a tag. So a renamed service keeps its image.
+fn known_in_project(image: &str, project: &Project, snapshot: &Snapshot) -> Option<Deployed> {
+    let mut all = siblings(project, snapshot).into_iter();
+    let known = all.find(|known| ImageRef::is_same_tag(&known.spec.image, image))?;
+    Some(Deployed {
+        service: known.service.clone(),
+        digest: ImageRef::new(&known.spec.image).digest?.to_owned(),
+    })
 }
 
 /// Refuses `--pull always` if the registry did not resolve a tag. A file's `pull_policy` only gets a warning, so that

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use dunlin_api::{ImageContent, ImageLook, ImageQuestion, Snapshot};
 use dunlin_compose::{Project, ProjectService};
-use dunlin_deploy::builds::{BuildWhen, name_of, tagged, with_parts};
+use dunlin_deploy::builds::{BuildWhen, name_of, siblings, tagged, with_parts};
 use dunlin_deploy::{Kind, Options, Pull};
 use dunlin_state::model::{ImageRef, ServiceKey};
 
@@ -65,16 +65,23 @@ impl<'p> Survey<'p> {
         let name = name_of(self.project, service);
         let others = self.project.services.iter();
         let others = others.filter(|other| name_of(self.project, other) == name);
-        std::iter::once(service).chain(others).find_map(|one| {
-            let image = &self.snapshot.service(&one.key)?.spec.image;
-            let part = one.written.part.as_ref();
+        let of = |key: &ServiceKey, image: &str| {
             Some(DeployedImage {
-                service: part.map_or(&one.key, |part| &part.of).clone(),
+                service: key.clone(),
                 image: ImageRef::shown(image).to_owned(),
                 digest: ImageRef::new(image).digest.map(str::to_owned),
                 running: running(image, &name)
                     .filter(|running| service.written.has_image || *running == Running::Built)?,
             })
+        };
+        let in_file = std::iter::once(service).chain(others).find_map(|one| {
+            let image = &self.snapshot.service(&one.key)?.spec.image;
+            let part = one.written.part.as_ref();
+            of(part.map_or(&one.key, |part| &part.of), image)
+        });
+        in_file.or_else(|| {
+            let mut all = siblings(self.project, &self.snapshot).into_iter();
+            all.find_map(|known| of(&known.service, &known.spec.image))
         })
     }
 
