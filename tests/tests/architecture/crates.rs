@@ -116,6 +116,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "dunlin-members",
             "dunlin-monitor",
             "dunlin-runtime",
+            "dunlin-server",
             "dunlin-services",
             "dunlin-sim",
             "dunlin-state",
