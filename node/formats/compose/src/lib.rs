@@ -89,10 +89,11 @@ pub use http::{
 };
 pub use items::is_named_like_secret;
 pub use load::{
-    Asked, all_variables, find_file, find_files, find_files_in, load, load_for_names, load_from,
+    Asked, all_variables, are_usual_names, find_file, find_files, find_files_in, load,
+    load_for_names, load_from,
 };
 pub use names::label;
-pub use naming::name_in;
+pub use naming::{name_in, project_name};
 pub use networks::Membership;
 pub use packed::{Packed, PackedFiles, RegularFile};
 pub use pods::{ChartHook, HookStage, Part, folded};
@@ -101,7 +102,7 @@ pub use project::{Origin, parse};
 pub use recording::{DiskRecorder, Recording};
 pub use sources::Sources;
 pub use suggest::closest;
-pub use volumes::BoundVolume;
+pub use volumes::{BoundVolume, normal as normal_path};
 pub use withheld::Withheld;
 pub use words::split_command;
 

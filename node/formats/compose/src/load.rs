@@ -32,6 +32,13 @@ const OVERRIDE_NAMES: [&str; 4] = [
     "docker-compose.override.yaml",
 ];
 
+/// Whether Compose looks for both names in the same role: as the first file, or as its override file.
+pub fn are_usual_names(one: &str, other: &str) -> bool {
+    [FILE_NAMES, OVERRIDE_NAMES]
+        .iter()
+        .any(|names| names.contains(&one) && names.contains(&other))
+}
+
 pub fn find_file(directory: &Path) -> Option<PathBuf> {
     find(directory, &FILE_NAMES, &Disk)
 }

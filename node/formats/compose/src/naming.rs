@@ -157,3 +157,28 @@ pub fn name_in(
     }
     Ok((!named.is_of_folder).then_some(named.name))
 }
+
+/// The name that [`load_from`](super::load_from) would give the project, even if its files have faults or are missing.
+pub fn project_name(
+    files: &dyn Files,
+    paths: &[PathBuf],
+    asked: &Asked<'_>,
+    environment: &Variables,
+) -> Option<String> {
+    let (first, overrides) = paths.split_first()?;
+    let full = files.absolute(first).ok()?;
+    let directory = full
+        .parent()
+        .filter(|_| first != Path::new(super::load::STDIN));
+    let variables = super::load::all_variables(files, directory, asked.env_files, environment);
+    let context = Context {
+        file: "",
+        directory,
+        project: asked.project,
+        namespace: None,
+        variables: variables.as_ref().unwrap_or(environment),
+        files,
+    };
+    let text = files.read(first).unwrap_or_default();
+    Some(find(&text, overrides, &context).name)
+}

@@ -12,7 +12,7 @@ use dunlin_state::model::{
 
 pub(super) use self::backup::assign_commands;
 use self::backup::{Backup, backup};
-pub(super) use self::paths::normal;
+pub use self::paths::normal;
 use self::paths::{host_path, is_path};
 use super::deploy::labels;
 use super::read::View;

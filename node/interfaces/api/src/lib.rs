@@ -170,7 +170,7 @@ pub use snapshot::{KnownService, Snapshot, SnapshotQuery};
 pub use state::{SavedItem, SavedService, SavedState, StateImported};
 pub use stats::{StatsQuery, StatsRecord};
 pub use stored::{
-    FileKind, ProjectEdit, ProjectHistory, ProjectList, ProjectSummary, ProjectVersion,
+    FileKind, FileList, ProjectEdit, ProjectHistory, ProjectList, ProjectSummary, ProjectVersion,
     RollbackQuery, StoredFile, StoredFiles, StoredObjects, VersionQuery,
 };
 pub use stream::{EventQuery, EventRecord, LINES_TYPE, LogQuery, LogRecord, LogStream};

@@ -42,6 +42,30 @@ pub struct ProjectHistory {
     pub can_roll_back: bool,
     /// Changes with every deploy and rollback. Empty if no files are stored.
     pub basis: String,
+    /// The files that a deploy uses again. Its lists are empty if the project has none on record.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file_list: Option<FileList>,
+}
+
+/// The files and profiles with which a project was deployed. Relative names start from `folder`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct FileList {
+    /// The Compose files, in their order. `-` is standard input.
+    pub compose: Vec<String>,
+    /// The env files, in their order.
+    pub env_files: Vec<String>,
+    /// The profiles that a flag or the shell has named.
+    pub profiles: Vec<String>,
+    /// The folder of the first Compose file, on the machine that has deployed it.
+    pub folder: String,
+    /// The path to that folder from the top of its checkout, if it is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub within: Option<String>,
+    /// Whether the Compose files were found by their usual names, and not named by the caller. Absent if unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub is_found: Option<bool>,
 }
 
 /// One deploy of a project's files.

@@ -54,7 +54,7 @@ pub(super) fn is_path(source: &str) -> bool {
 }
 
 /// The path without `.` and `..`. Links are not followed: the path is for another host.
-pub(crate) fn normal(path: &Path) -> String {
+pub fn normal(path: &Path) -> String {
     let mut out = PathBuf::new();
     for component in path.components() {
         match component {

@@ -143,6 +143,7 @@ impl Stored {
                 .secret
                 .as_ref()
                 .map_or_else(String::new, |_| format!("{}.{current}", self.basis)),
+            file_list: None,
         }
     }
 
