@@ -25,7 +25,7 @@ def test_skipped_version() -> None:
     found(host := public("a"))
     host.ask("backup", "target", "add", "store", str(OPTIONS.work / "store"))
     host.compose(project(1))
-    (file := OPTIONS.work / "bad.json").write_text(project(2, fails=True))
+    (file := OPTIONS.work / "compose.yaml").write_text(project(2, fails=True))
     host.refuses("", "deploy", "--file", str(file))
     until("app has worked", lambda: "complete" in host.ask("rollout", "status", "p/app"))
     host.compose(project(3))

@@ -66,7 +66,7 @@ def test_roster() -> None:
 def test_stages() -> None:
     """nothing passes a canary: no second abort, no changed secret, no new service; an untried one is no success"""
     hub, _, two = fleet()
-    file, secret = OPTIONS.work / "staged.yaml", OPTIONS.work / "word"
+    file, secret = OPTIONS.work / "compose.yaml", OPTIONS.work / "word"
     canary = ["deploy", "--project-name", "p", "--file", str(file), "--canary", "node.labels.zone==two"]
 
     def write(version: int, word: str) -> str:
@@ -81,8 +81,8 @@ def test_stages() -> None:
     hub.compose(first)
     hub.refuses("data of its own", "volume", "move", "p/p_data", "--node", "hub")
     require("not used" not in hub.ask("volume", "ls"), "a device's data is listed as an older copy")
-    (moved := OPTIONS.work / "moved.yaml").write_text(first.replace("8088:80", "8088:81"))
-    hub.refuses("would close", "deploy", "--project-name", "p", "--file", str(moved), *canary[-2:])
+    file.write_text(first.replace("8088:80", "8088:81"))
+    hub.refuses("would close", "deploy", "--project-name", "p", "--file", str(file), *canary[-2:])
     stored = hub.ask("secret", "ls", "--json")
     write(2, "new")
     hub.refuses("unstaged", *canary)
@@ -132,7 +132,7 @@ def test_harmful_update() -> None:
     hub, *vans = fleet()
     hub.compose(agent(1))
     script = "trap 'ip rule del blackhole pref 9; exit' TERM; ip rule add blackhole pref 9; sleep 999 & wait"
-    (file := OPTIONS.work / "bad.yaml").write_text(agent(2, script))
+    (file := OPTIONS.work / "compose.yaml").write_text(agent(2, script))
     hub.refuses("stopped answering", "deploy", "--project-name", "p", "--file", str(file))
     require(versions() in ("12", "21"), f"the update has left {versions()}")
     report("until the device goes back", f"{until('it goes back', lambda: versions() == '11', 120):.0f} s")

@@ -114,7 +114,7 @@ def test_leaves() -> None:
     for full in hub, other:
         require("1 A common" in full.ask("logs", "p--at-a/till"), f"{full.name} does not reach a leaf")
 
-    (file := OPTIONS.work / "bad.yaml").write_text(project(2).replace("Labels.store", "Lables.store"))
+    (file := OPTIONS.work / "compose.yaml").write_text(project(2).replace("Labels.store", "Lables.store"))
     hub.refuses("is not a template", "deploy", "-p", "p", "-f", str(file))
     file.write_text(project(2, "touch {}/bad-$$STORE; exit 1"))
     hub.refuses("rolled back", "deploy", "-p", "p", "-f", str(file))

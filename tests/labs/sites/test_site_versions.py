@@ -192,7 +192,7 @@ def test_shop_tasks(former: str, postgres: None) -> None:
     run("docker", "-H", hub.engine, "build", "-t", "postgres:17", "-", stdin=DATABASE_IMAGE)
     for leaf in leaves:
         join(hub, leaf, leaf.name[0])
-    (file := OPTIONS.work / "shop.yaml").write_text(SHOP % {"version": 1})
+    (file := OPTIONS.work / "compose.yaml").write_text(SHOP % {"version": 1})
     run(former, "--host", hub.api, "deploy", "-p", "p", "-f", str(file))
     for site in "ab":
         sql(hub, site, f"create table sales as select '{site}'")
