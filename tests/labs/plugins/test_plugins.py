@@ -229,6 +229,8 @@ def unruly(host: Host, kind: str, **declared: object) -> None:
     host.ask(
         "deploy",
         project(kind, **{kind: {"command": command, "expose": [80], "deploy": place, "x-dunlin": {"plugin": plugin}}}),
+        # An earlier step may have added an override file.
+        "--accept=dropped-file",
     )
 
 
