@@ -42,7 +42,7 @@ const CONTAINERS: &str = r#"[
 {"Id": "web1", "State": {"Running": true}, "HostConfig": {"RestartPolicy": {"Name": "always"}},
  "Config": {"Labels": {"com.docker.compose.service": "web"}}},
 {"Id": "db1", "State": {"Running": true}, "HostConfig": {"RestartPolicy": {"Name": "no"}},
- "Config": {"Labels": {"com.docker.compose.service": "db"}, "Env": ["PASSWORD=old=value", "LANG=C"]},
+ "Config": {"Labels": {"com.docker.compose.service": "db", "key": "k"}, "Env": ["PASSWORD=old=value", "LANG=C"]},
  "Mounts": [{"Type": "volume", "Name": "p_data", "Destination": "/data"}]}
 ]"#;
 
@@ -223,7 +223,10 @@ fn a_takeover_does_not_empty_a_password() {
     let variables = "  db:\n    environment: {PASSWORD: '${DB_PASSWORD}', LANG: C, UNUSED: ''}\n";
     let file = COMPOSE.replace("  db:\n", variables);
     let refused = engine.deploy_file(&file, &daemon, &["--take-over"]);
-    let refused = refused.expect(6, &["would be empty: PASSWORD of db;", "--env-file"]);
+    let refused = refused.expect(
+        6,
+        &["PASSWORD of p/db", "--env-file", "--accept empty-variable"],
+    );
     assert!(!refused.text.contains("old=value"), "{}", refused.text);
     assert_eq!(changes(&engine.asked()), [""; 0]);
 
@@ -232,6 +235,18 @@ fn a_takeover_does_not_empty_a_password() {
     engine
         .deploy_file(&file, &daemon, &[])
         .expect(6, &[warning]);
+    let refused = engine.deploy_file(&file, &daemon, &["--take-over"]);
+    refused.expect(6, &["--accept changed-password`"]);
+    assert_eq!(changes(&engine.asked()), [""; 0]);
+
+    let with_label = file.replace(
+        "    environment: {PASSWORD: '${DB_PASSWORD}',",
+        "    labels: {key: '${KEY}'}\n    environment: {",
+    );
+    engine.write("containers", &CONTAINERS.replace("true", "false"));
+    let refused = engine.deploy_file(&with_label, &daemon, &["--take-over"]);
+    engine.write("containers", CONTAINERS);
+    refused.expect(6, &["the label key of p/db loses its value"]);
 
     engine.write(".env", "DB_PASSWORD=old=value\n");
     let taken = engine.deploy_file(&file, &daemon, &["--take-over"]);

@@ -5,9 +5,12 @@ mod checkout;
 mod draft;
 mod file;
 mod files;
+mod identity;
 pub(super) mod images;
 pub(super) mod logins;
 pub(super) mod objects;
+mod recall;
+mod release;
 mod report;
 mod seeds;
 mod send;
@@ -36,6 +39,7 @@ pub(super) use file::{
     FileArgs, FileOptions, look, look_as_written, look_at_names, project_variables,
 };
 pub(crate) use file::{namespace_here, project_here};
+pub(super) use recall::recall;
 pub(super) use report::wait;
 
 /// What to deploy. `plan` takes the same arguments as `deploy`.
@@ -76,7 +80,11 @@ impl ScopeArgs {
         self.file.only(&self.only, !self.no_deps)
     }
 
-    pub(super) fn draft(&self, options: Options, context: &mut Context) -> Result<Draft, Failure> {
+    pub(super) async fn draft(
+        &self,
+        options: Options,
+        context: &mut Context,
+    ) -> Result<Draft, Failure> {
         let options = Options {
             remove_orphans: self.remove_orphans,
             canary: self.canary.clone(),
@@ -88,7 +96,8 @@ impl ScopeArgs {
                 .or(self.replace_secrets.then_some(ChangedSecrets::Replace)),
             ..options
         };
-        Draft::of_file(self.chosen(), options, context)
+        let file = Box::pin(recall(&self.chosen(), context)).await?;
+        Draft::of_file(file, options, context)
     }
 }
 
@@ -127,7 +136,7 @@ pub enum Format {
 /// Reads the file, deploys its services, and waits until they are ready.
 pub async fn run(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failure> {
     if args.dry_run {
-        return dry_run(args, context);
+        return dry_run(args, context).await;
     }
     match deploy(args, context).await {
         Err(Failure::Client(ClientError::Answered(mut body)))
@@ -150,7 +159,7 @@ async fn deploy(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failur
         is_fresh: args.takeover.fresh,
         ..Options::default()
     };
-    let mut draft = args.scope.draft(options, context)?;
+    let mut draft = args.scope.draft(options, context).await?;
     let decision = draft.decide(context).await?;
     let docker = match draft.as_decided(&decision) {
         Some(project) if !args.takeover.fresh => {
@@ -189,7 +198,7 @@ async fn write(
     args: &DeployArgs,
     context: &mut Context,
 ) -> Result<SubmissionAnswer, Failure> {
-    draft.prepare(decision, docker.is_any(), context).await?;
+    draft.prepare(decision, &docker, context).await?;
     let mut writers = docker.services().to_vec();
     let taken = docker.begin(args.wait.timeout(), context).await?;
     match draft.write(&args.wait, context).await {
@@ -217,8 +226,13 @@ async fn write(
     }
 }
 
-fn dry_run(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let project = look_as_written(&args.scope.chosen(), context)?;
+async fn dry_run(args: &DeployArgs, context: &mut Context) -> Result<Exit, Failure> {
+    let mut file = args.scope.chosen();
+    // Otherwise a dry run needs no cluster.
+    if file.options.project_name.is_some() {
+        file = Box::pin(recall(&file, context)).await?;
+    }
+    let project = look_as_written(&file, context)?;
     if project.origin.is_manifests && matches!(args.format, Format::Compose) {
         return Err(Failure::usage(
             "a Compose file cannot say all that manifests do; leave --format out",
@@ -269,7 +283,6 @@ pub(super) async fn update(
         context.out.note(note)?;
     }
     let targets = targets(report.services).into_iter().map(match change {
-        ServiceChange::Revision(_) => Target::of_rollback,
         ServiceChange::Restart { .. } => Target::of_restart,
         _ => std::convert::identity,
     });

@@ -20,24 +20,11 @@ pub struct AcceptArgs {
 }
 
 fn risk(text: &str) -> Result<String, String> {
-    let kinds = [
-        RiskKind::OtherData,
-        RiskKind::OpenRoute,
-        RiskKind::SharedData,
-        RiskKind::OtherNetwork,
-        RiskKind::Unstaged,
-        RiskKind::StopsSite,
-        RiskKind::UnsentEdit,
-    ]
-    .map(RiskKind::name);
-    match text
-        .split(':')
-        .next()
-        .is_some_and(|kind| kinds.contains(&kind))
-    {
-        true => Ok(text.to_owned()),
-        false => Err(format!("the risks are {}", kinds.join(", "))),
+    if RiskKind::of(text).is_none() {
+        let kinds = RiskKind::ALL.map(RiskKind::name);
+        return Err(format!("the risks are {}", kinds.join(", ")));
     }
+    Ok(text.to_owned())
 }
 
 impl AcceptArgs {

@@ -329,6 +329,8 @@ pub enum GitQuestion {
     OtherNetwork,
     /// A deleted file would stay in a writable folder, without its content.
     EmptyFile,
+    /// The commit has the risks that the run's reason lists.
+    Risks,
     #[default]
     #[serde(other)]
     Unknown,

@@ -41,6 +41,7 @@ mod openapi;
 mod order;
 mod outputs;
 mod panel;
+pub mod passwords;
 mod plugin;
 mod pod;
 mod pod_policy;

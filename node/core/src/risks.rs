@@ -2,11 +2,14 @@
 //!
 //! The daemon proposes only a [`Checked`] change, so the answer is the same through every front.
 
+mod closed;
 mod data;
 pub mod filters;
 pub mod global;
 mod labels;
 mod networks;
+mod passwords;
+mod ports;
 mod routes;
 pub(crate) mod rules;
 mod secrets;
@@ -23,13 +26,24 @@ use dunlin_state::desired::{
     Command, Desired, Fleet, HistoryEntry, MAX_COMMANDS, Rejection, RemovedService, RolloutChange,
     Service, mounted_items, preview,
 };
-use dunlin_state::model::{Consent, HeldVolume, ItemKind, Mode, Risk, ServiceKey, ServiceSpec};
+use dunlin_state::model::{
+    Consent, HeldVolume, ItemKind, Mode, Risk, RiskKind, ServiceKey, ServiceSpec,
+};
 
 pub use self::successors::{co_writers, contemporaries};
 
 /// Services that were removed within this many milliseconds of each other ran side by side. A project's services are
 /// removed one after the other.
 pub const TOGETHER_MS: u64 = 10 * 60_000;
+
+/// The risks that a rollback accepts by itself: a user who goes back expects to lose the ports, routes, values and files
+/// that came later.
+pub const OF_ROLLBACKS: [RiskKind; 4] = [
+    RiskKind::ClosedRoute,
+    RiskKind::EmptyVariable,
+    RiskKind::DroppedFile,
+    RiskKind::Unenforced,
+];
 
 /// The cluster before a change.
 pub trait Before {
@@ -70,27 +84,26 @@ impl From<Checked> for Vec<Command> {
 pub struct Assessment {
     /// The risks that stop the change.
     pub refused: BTreeSet<Risk>,
-    pub warnings: BTreeSet<Risk>,
+    pub accepted: BTreeSet<Risk>,
+    /// Facts about the change that harm nothing, and that the user may still want to know.
+    pub notes: BTreeSet<String>,
 }
 
 impl Assessment {
-    /// Docker's API has no flags, so the labels of a service give consent too.
+    /// Adds risks of the service that has this specification, whose labels may accept them.
     pub fn add(
         &mut self,
         risks: impl IntoIterator<Item = Risk>,
         spec: &ServiceSpec,
         consent: &Consent,
     ) {
+        let consent = LazyCell::new(|| consent.clone().and_labels(spec));
         for risk in risks {
-            let labels = spec.all_labels();
-            let label = |name| labels.get(name).map_or("", String::as_str);
-            let consent = consent
-                .clone()
-                .and(label("dunlin.accept"), label("dunlin.share-data") == "true");
-            match consent.allows(&risk) {
-                true => self.warnings.insert(risk),
-                false => self.refused.insert(risk),
-            };
+            if consent.allows(&risk) {
+                self.accepted.insert(risk);
+            } else {
+                self.refused.insert(risk);
+            }
         }
     }
 }
@@ -130,6 +143,10 @@ pub fn assess(
     if touched.is_empty() {
         return Ok(found);
     }
+    let mut consent = consent.clone();
+    if commands.iter().any(goes_back) {
+        consent = consent.and_kinds(&OF_ROLLBACKS);
+    }
     let commands = cluster.completed(commands.to_vec());
     let mut parts = commands.chunks(MAX_COMMANDS);
     let first = preview(before, parts.next().unwrap_or_default())?;
@@ -155,34 +172,69 @@ pub fn assess(
         let mut risks = writers::risks(cluster, &change);
         risks.extend(of_traffic_and_stages(cluster, &change));
         risks.extend(routes::added(cluster, &change, || &removed));
-        let old = match before.services.get(key) {
-            Some(old) => Some((key, &*old.spec)),
-            None if new
-                .spec
-                .policy
-                .project
-                .as_ref()
-                .is_none_or(String::is_empty) =>
-            {
-                None
+        if let Some(old) = change.predecessor(cluster, || &removed) {
+            let mut compared = compare(&change, old, || &stored);
+            if let Some(working) = change.before_failure() {
+                forgive(&mut compared, &compare(&change, (key, working), || &stored));
             }
-            None => change
-                .replaced()
-                .or_else(|| change.last_removed(cluster, &removed)),
-        };
-        if let Some(old) = old {
-            risks.extend(routes::risks(key, old.1, &new.spec));
-            risks.extend(rules::risks(key, old.1, &new.spec));
-            if !old.1.volumes.is_empty() || !new.spec.volumes.is_empty() {
-                risks.extend(data::risks(&change, old, &stored));
-            }
+            risks.extend(compared.risks);
+            found.notes.extend(compared.notes);
         } else {
+            risks.extend(rules::bypassed(&change, None));
             risks.extend(data::beside(&change, || &stored));
             risks.extend(data::overlooked(&change, || &stored));
         }
-        found.add(risks, &new.spec, consent);
+        found.add(risks, &new.spec, &consent);
     }
     Ok(found)
+}
+
+fn goes_back(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Hold { .. }
+            | Command::Rollout {
+                change: RolloutChange::Rollback { .. } | RolloutChange::Undo { .. },
+                ..
+            }
+    )
+}
+
+/// What the comparison of a service with an earlier specification shows.
+#[derive(Default)]
+struct Comparison {
+    risks: Vec<Risk>,
+    notes: Vec<String>,
+}
+
+fn compare<'a>(
+    change: &Change<'_>,
+    old: Named<'_>,
+    stored: impl Fn() -> &'a [HeldVolume],
+) -> Comparison {
+    let key = change.key;
+    let new = &*change.new.spec;
+    let mut found = Comparison::default();
+    if !old.1.volumes.is_empty() || !new.volumes.is_empty() {
+        found = data::compare(change, old, stored());
+    }
+    found.risks.extend(routes::risks(key, old.1, new));
+    found.risks.extend(rules::risks(key, old.1, new));
+    found.risks.extend(rules::bypassed(change, Some(old.1)));
+    found.risks.extend(ports::risks(key, old.1, new));
+    found.risks.extend(closed::risk(change, old));
+    found.risks.extend(passwords::risks(change, old, stored));
+    found
+}
+
+/// What only a failed update has brought was never in use, so taking it back needs no consent. A port or route that it
+/// has protected stays protected.
+fn forgive(failed: &mut Comparison, working: &Comparison) {
+    failed.risks.retain(|risk| {
+        let is_same = |other: &Risk| other.kind == risk.kind && other.subject == risk.subject;
+        matches!(risk.kind, RiskKind::OpenRoute | RiskKind::OtherData)
+            || working.risks.iter().any(is_same)
+    });
 }
 
 /// The risks that do not depend on the service's predecessor.
@@ -190,7 +242,6 @@ fn of_traffic_and_stages(cluster: &impl Before, change: &Change<'_>) -> Vec<Risk
     let mut risks = Vec::new();
     risks.extend(networks::risk(change));
     risks.extend(stages::risk(change));
-    risks.extend(rules::bypassed(change));
     risks.extend(filters::opened(change, &cluster.hosts()));
     risks.extend(routes::outdated(change));
     risks
@@ -243,6 +294,7 @@ fn touched<'a>(before: &'a Desired, command: &'a Command) -> Vec<&'a ServiceKey>
         | Command::Proven { .. }
         | Command::RunsOn { .. }
         | Command::Restores
+        | Command::PartOf(_)
         | Command::AskRun { .. }
         | Command::CancelRun { .. }
         | Command::RecordRuns { .. }
@@ -282,19 +334,36 @@ impl<'a> Change<'a> {
         self.is_of_project(other) && successors::is_same_program(spec, &self.new.spec)
     }
 
+    /// The service's present specification, or that of the service which it replaces or continues.
+    fn predecessor(
+        &self,
+        cluster: &impl Before,
+        removed: impl Fn() -> &'a [RemovedService],
+    ) -> Option<Named<'a>> {
+        if let Some(old) = self.before.services.get(self.key) {
+            return Some((self.key, &old.spec));
+        }
+        let project = self.new.spec.policy.project.as_ref();
+        project.filter(|name| !name.is_empty())?;
+        self.replaced()
+            .or_else(|| self.last_removed(cluster, removed()))
+    }
+
+    /// The version that last worked, if the present one has failed in its update.
+    fn before_failure(&self) -> Option<&'a ServiceSpec> {
+        let rollout = &self.before.services.get(self.key)?.rollout;
+        let has_failed = !rollout.is_rollback && rollout.failure().is_some();
+        let earlier = rollout.previous.as_ref().filter(|_| has_failed)?;
+        Some(&earlier.spec)
+    }
+
     /// Whether the only replica has failed with an update, and returns to the mounts with which it last worked.
     fn undoes_failure(&self) -> bool {
-        self.before.services.get(self.key).is_some_and(|old| {
-            let earlier = old
-                .rollout
-                .previous
-                .as_ref()
-                .filter(|_| !old.rollout.is_rollback);
-            old.replicas == 1
-                && old.spec.mode == Mode::Replicated
-                && old.rollout.failure().is_some()
-                && earlier.is_some_and(|earlier| earlier.spec.volumes == self.new.spec.volumes)
-        })
+        let old = self.before.services.get(self.key);
+        old.is_some_and(|old| old.replicas == 1 && old.spec.mode == Mode::Replicated)
+            && self
+                .before_failure()
+                .is_some_and(|earlier| earlier.volumes == self.new.spec.volumes)
     }
 
     /// How well an earlier service fits as this one's predecessor.

@@ -115,7 +115,11 @@ def test_renamed_service_under_load() -> None:
 def test_two_services_with_one_route() -> None:
     """the loser of a route is named, and gets it once the winner has left the file"""
     found(host := public("a"))
-    said = all_output(host, "deploy", write(app="one", website="two"))
+    both = write(app="one", website="two")
+    host.refuses("'website' gets no request for shop.test", "deploy", both)
+    host.ask("deploy", "--accept", "closed-route", both)
+    # The cluster has the risk now, so the same file deploys without consent.
+    said = all_output(host, "deploy", both)
     require("warning: 'website' gets no request for shop.test" in said, said)
     require("app answers at" in said and "website answers at" not in said, said)
     require(has_entrances(host, "app"), "the first service has no route")

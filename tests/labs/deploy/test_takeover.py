@@ -91,7 +91,7 @@ def test_takeover_reads_the_host() -> None:
     del services["db"]["x-dunlin"]
     file.write_text(json.dumps({"services": services}))
     b.refuses("DOCKER-USER", "deploy", *project)
-    b.ask("deploy", *project, "--accept", "open-route:db:5432")
+    b.ask("deploy", *project, "--accept", "open-route:db:5432,open-route:db")
     until("the port is open", lambda: reaches(stranger, b))
     assert "DOCKER-USER" in b.ask("status")
     checks = json.loads(output(a, "doctor", "--json"))

@@ -70,7 +70,7 @@ class Site:
         return self.lab.ask("deploy", "--file", str(file), *flags, on=self.lab.entry)
 
     def apply(self) -> None:
-        done = self.deploy("--detach")
+        done = self.deploy("--detach", "--accept", "changed-password")
         require(done.returncode == 0, done.stderr)
 
     def dunlin(self, *words: str) -> str:

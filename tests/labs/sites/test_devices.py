@@ -96,7 +96,7 @@ def test_stages() -> None:
     two.power_off()
     until("it is away", lambda: "1 away" in hub.ask("rollout", "status", "agent"))
     hub.refuses("no live node of the canary", *canary, "--timeout", "1s")
-    hub.compose(agent(3), "--detach", "--accept", "other-data,unstaged")
+    hub.compose(agent(3), "--detach", "--accept", "other-data,unstaged,closed-route")
     hub.refuses("p/agent", "secret", "rm", "p/word")
 
 

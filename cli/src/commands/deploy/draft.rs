@@ -1,17 +1,19 @@
 //! Sends a project to the daemon, which decides its deploy, and answers the daemon's questions.
 
+mod question;
+
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use dunlin_api::client::ClientError;
 use dunlin_api::{
-    Decision, DeployedProject, ErrorBody, ErrorCode, SubmissionAnswer, SubmissionQuery,
-    SubmissionStep,
+    Decision, DeployedProject, ErrorBody, SubmissionAnswer, SubmissionQuery, SubmissionStep,
 };
 use dunlin_compose::{Project, ProjectService, Recording, folded};
 use dunlin_deploy::{Kind, Options, Source, Submission};
 
 use super::file::{self, FileArgs};
+use super::takeover::Takeover;
 use super::{build, files, logins, seeds};
 use crate::commands::operation;
 use crate::commands::sharing::Accepted;
@@ -44,11 +46,19 @@ impl Draft {
                 "--keep-secrets and --replace-secrets are for Kubernetes' manifests",
             ));
         }
-        let options = Options {
+        let mut options = Options {
             is_named: named.project.is_some(),
             choice: file.choice.clone(),
+            listing: file.listing.clone(),
             ..options
         };
+        if let Some(project) = &project
+            && matches!(options.kind, Kind::Project)
+        {
+            let folder = project.origin.directory.as_deref();
+            options.checkout = super::identity::checkout(folder);
+            options.listing.within = folder.and_then(super::identity::within);
+        }
         let submission = Submission::new(Source::Files(named), options, disk, file.variables());
         Ok(Self {
             file,
@@ -194,46 +204,15 @@ impl Draft {
         })
     }
 
-    /// Creates the folders and sends the files that the services need. `takes_over` says whether the caller goes on to
-    /// stop containers and copy their data.
+    /// Creates the folders and sends the files that the services need. The caller goes on with `takeover`.
     pub(in crate::commands) async fn prepare(
         &mut self,
         decision: &Decision,
-        takes_over: bool,
+        takeover: &Takeover,
         context: &mut Context,
     ) -> Result<(), Failure> {
-        if takes_over || !decision.seeds.is_empty() {
-            // A deploy that would be refused must not stop a container or send a file.
-            let query = SubmissionQuery {
-                step: SubmissionStep::Plan,
-                ..SubmissionQuery::default()
-            };
-            let question = match self.send(query, context).await {
-                Ok(SubmissionAnswer::Decided(planned)) => {
-                    planned.project.plan.and_then(|plan| plan.question)
-                }
-                // A volume with a backup but no data causes a conflict, which a takeover resolves. If the conflict is
-                // another one, the deploy itself is refused, and the takeover is undone.
-                Err(Failure::Client(ClientError::Answered(body)))
-                    if takes_over && body.code == ErrorCode::Conflict =>
-                {
-                    None
-                }
-                other => other.and(Err(unexpected()))?,
-            };
-            let accepted = Accepted::new(
-                self.submission.options.share_data,
-                decision.request.accept.clone(),
-            );
-            // The plan lacks the data that a takeover brings, so only the deploy itself can tell the risks to data.
-            let is_certain = |question: &ErrorBody| {
-                !takes_over || super::takeover::opens_unasked(question, &decision.request.accept)
-            };
-            if let Some(question) =
-                question.filter(|question| is_certain(question) && !accepted.covers(question))
-            {
-                self.confirm(question, context)?;
-            }
+        if takeover.is_any() || !decision.seeds.is_empty() {
+            self.ask_before_data(decision, takeover, context).await?;
         }
         for folder in &decision.folders {
             // If the user may not create the folder, the engine does; it runs as root.
@@ -279,7 +258,8 @@ impl Draft {
         wait: &WaitArgs,
         context: &mut Context,
     ) -> Result<DeployedProject, Failure> {
-        self.prepare(decision, false, context).await?;
+        self.prepare(decision, &Takeover::default(), context)
+            .await?;
         written(self.write(wait, context).await?)
     }
 
@@ -331,15 +311,21 @@ impl Draft {
         query: SubmissionQuery,
         context: &mut Context,
     ) -> Result<SubmissionAnswer, Failure> {
-        let (options, accepted) = (&self.submission.options, self.accepted());
+        let options = &self.submission.options;
         let query = SubmissionQuery {
             remove_orphans: options.remove_orphans,
             fresh: options.is_fresh,
-            yes: accepted.share_data,
-            accept: accepted.risks,
+            keeps_failed: context.is_compose,
             ..query
         };
         for _ in 0..MAX_ROUNDS {
+            // The user may have accepted more in the last round.
+            let accepted = self.accepted();
+            let query = SubmissionQuery {
+                yes: accepted.share_data,
+                accept: accepted.risks,
+                ..query.clone()
+            };
             let body = serde_json::to_vec(&self.submission).map_err(ClientError::Unwritable)?;
             let answer = operation::patient(&context.client)
                 .submit(&query, body)
@@ -361,6 +347,7 @@ impl Draft {
                     namespace,
                     services,
                 } => {
+                    self.ask_before_builds(context).await?;
                     let project = file::read_all(&self.file, &namespace, context)?;
                     let options = &self.submission.options;
                     let built = build::images(&project, &services, options, context);

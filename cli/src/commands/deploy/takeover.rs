@@ -22,9 +22,9 @@ mod variables;
 use std::io::IsTerminal as _;
 
 use clap::Args;
-use dunlin_api::{ErrorBody, ProjectSummary, VolumeTarget};
+use dunlin_api::{ProjectSummary, VolumeTarget};
 use dunlin_compose::Project;
-use dunlin_state::model::{Consent, ProjectKey, RiskKind, ServiceKey, VolumeId};
+use dunlin_state::model::{ProjectKey, Risk, RiskKind, ServiceKey, VolumeId};
 
 use crate::context::Context;
 use crate::failure::Failure;
@@ -46,7 +46,7 @@ pub struct TakeoverArgs {
 
 /// Docker Compose containers and volumes to take over, usually none.
 #[derive(Debug, Default)]
-pub(super) struct Takeover(Option<Found>);
+pub(in crate::commands) struct Takeover(Option<Found>);
 
 /// A takeover in progress, to be undone if the deploy fails.
 #[derive(Debug, Default)]
@@ -99,7 +99,9 @@ pub(super) async fn offer(
         return Ok(Takeover(found.only_names()));
     }
     check_others(&found.others)?;
-    variables::compare(project, &found, context)?;
+    if let Some(note) = variables::note(project, &found) {
+        context.out.note(note)?;
+    }
     let (what, question, hint) = found.offer();
     if !args.take_over && !asks(&what, question, context)? {
         return Err(Failure::Refused {
@@ -122,7 +124,8 @@ pub(super) async fn offer(
             }),
         });
     }
-    Ok(Takeover(Some(found)))
+    let risks = variables::risks(project, &found);
+    Ok(Takeover(Some(Found { risks, ..found })))
 }
 
 /// Refuses if containers outside the project use its volumes.
@@ -142,13 +145,6 @@ fn check_others(others: &[String]) -> Result<(), Failure> {
         });
     }
     Ok(())
-}
-
-/// Whether a plan's refusal is about a port or route that would open, which no copied data can change.
-pub(super) fn opens_unasked(question: &ErrorBody, accept: &str) -> bool {
-    let consent = Consent::default().and(accept, false);
-    let mut risks = question.risks().into_iter().flat_map(|all| all.split(','));
-    risks.any(|risk| risk.starts_with(RiskKind::OpenRoute.name()) && !consent.names(risk))
 }
 
 fn start_over(project: &Project) -> String {
@@ -207,6 +203,18 @@ fn asks(what: &str, question: &str, context: &mut Context) -> Result<bool, Failu
 impl Takeover {
     pub(super) fn is_any(&self) -> bool {
         self.0.is_some()
+    }
+
+    /// The risks that only the containers show.
+    pub(super) fn risks(&self) -> impl Iterator<Item = &Risk> {
+        self.0.iter().flat_map(|found| &found.risks)
+    }
+
+    /// A user who has folders copied into volumes accepts that the services leave those folders.
+    pub(super) fn consent(&self) -> impl Iterator<Item = String> {
+        let of_folders = self.0.iter().filter(|found| found.is_ours);
+        let moves = of_folders.flat_map(|found| &found.moves);
+        moves.map(|one| RiskKind::OtherData.about(&one.from))
     }
 
     /// Services of the cluster that have to stop before the data is copied.

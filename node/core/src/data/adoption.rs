@@ -237,31 +237,51 @@ fn in_use(name: &str, node: &str, found: &EngineVolume, active: Option<&Lineage>
         let fix = "remove the outdated one, with `dunlin volume rm` or with `docker volume rm` against that engine";
         return found
             .is_newer_than(own)
-            .then(|| Risk::warning(RiskKind::OtherData, name, message).needing_consent(fix));
+            .then(|| Risk::new(RiskKind::OtherData, name, message, fix));
     }
     let message = format!(
         "the container {} on {node} still writes to the volume {name}",
         found.writer.as_ref()?
     );
-    Some(
-        Risk::warning(RiskKind::SharedData, name, message).needing_consent(
-            "remove the stack from Swarm, and wait until its containers have ended",
-        ),
-    )
+    Some(Risk::new(
+        RiskKind::SharedData,
+        name,
+        message,
+        "remove the stack from Swarm, and wait until its containers have ended",
+    ))
 }
 
-/// The copies to take over, with the risks of that. The error says why the service cannot be deployed.
+/// The copies to take over, with the risks of that.
+pub struct VolumeChoice {
+    pub adoptions: Vec<Adoption>,
+    pub risks: Vec<Risk>,
+    pub note: Option<String>,
+}
+
+impl VolumeChoice {
+    fn without_copies(risks: impl IntoIterator<Item = Risk>) -> Self {
+        Self {
+            adoptions: Vec::new(),
+            risks: risks.into_iter().collect(),
+            note: None,
+        }
+    }
+}
+
+/// The error says why the service cannot be deployed.
 pub fn choose(
     engine: &Engine,
     wanted: &Wanted,
     answers: &Answers,
     is_confined: bool,
-) -> Result<(Vec<Adoption>, Vec<Risk>), String> {
+) -> Result<VolumeChoice, String> {
     match wanted.volume.replica() {
-        Some(_) => Ok((
-            Vec::new(),
-            Vec::from_iter(slots::risk(engine, wanted, answers, is_confined)),
-        )),
+        Some(_) => Ok(VolumeChoice::without_copies(slots::risk(
+            engine,
+            wanted,
+            answers,
+            is_confined,
+        ))),
         None => choose_shared(engine, wanted, answers, is_confined),
     }
 }
@@ -271,7 +291,7 @@ fn choose_shared(
     wanted: &Wanted,
     answers: &Answers,
     is_confined: bool,
-) -> Result<(Vec<Adoption>, Vec<Risk>), String> {
+) -> Result<VolumeChoice, String> {
     let Wanted {
         volume,
         service,
@@ -287,7 +307,7 @@ fn choose_shared(
         }));
     let exists = active.is_some();
     if active.is_some_and(|line| line.cause != Cause::Adopt || !is_global || is_confined) {
-        return Ok((Vec::new(), risks));
+        return Ok(VolumeChoice::without_copies(risks));
     }
     let mut holders = all.clone();
     holders.retain(|node, _| may_run(engine, (service, spec), *node));
@@ -322,17 +342,33 @@ fn choose_shared(
     });
     risks.extend(holders.iter().filter(|(_, found)| found.was_adopted).map(|(node, _)| {
         let message = format!("{service} gets Docker's volume {name} on {}, which the cluster has used before and may be outdated", node_name(engine, *node));
-        Risk::warning(RiskKind::OtherData, name, message).needing_consent(format!("run `docker volume rm {name}` against that engine to start empty"))
+        Risk::new(RiskKind::OtherData, name, message, format!("run `docker volume rm {name}` against that engine to start empty"))
     }));
     risks.extend(withheld(wanted, answers).filter(|_| is_confined));
-    risks.extend(unanswered(engine, wanted, answers, !all.is_empty()).filter(|_| !exists));
+    let silent = unanswered(engine, wanted, answers).filter(|_| !exists);
+    let mut note = None;
+    if !all.is_empty() || is_from_swarm(spec, answers) {
+        risks.extend(silent);
+    } else if spec.is_of_swarm() {
+        note = silent.map(|risk| risk.message);
+    }
     let adoptions = holders.into_iter().map(|(node, found)| Adoption {
         written: found.written,
         volume: volume.clone(),
         node,
         node_name: node_name(engine, node),
     });
-    Ok((adoptions.collect(), risks))
+    Ok(VolumeChoice {
+        adoptions: adoptions.collect(),
+        risks,
+        note,
+    })
+}
+
+/// Devices are often away, so a silent node stops only a stack, or any deploy during a move from Swarm.
+fn is_from_swarm(spec: &ServiceSpec, answers: &Answers) -> bool {
+    spec.mentions(DockerRecord::STACK_IMAGE)
+        || answers.values().flatten().any(|answer| answer.is_in_swarm)
 }
 
 /// An external volume belongs to no namespace, so only an admin can give it to one.
@@ -352,40 +388,24 @@ fn withheld(
         .filter_map(|answer| answer.volumes.get(name));
     (spec.mentions(DockerRecord::STACK_IMAGE) && found.any(|one| one.stack.is_none())).then(|| {
         let message = format!("{service} gets an empty volume, since only an admin's deploy takes over Docker's volume {name}");
-        Risk::warning(RiskKind::OtherData, name, message).needing_consent("have an admin deploy the stack once")
+        Risk::new(RiskKind::OtherData, name, message, "have an admin deploy the stack once")
     })
 }
 
-/// Devices are often away, so a silent node stops only a stack, or any deploy during a move from Swarm.
-fn unanswered(
-    engine: &Engine,
-    Wanted {
-        volume,
-        service,
-        spec,
-        ..
-    }: &Wanted,
-    answers: &Answers,
-    is_found: bool,
-) -> Option<Risk> {
+/// A node that may have the volume, and has not answered.
+fn unanswered(engine: &Engine, wanted: &Wanted, answers: &Answers) -> Option<Risk> {
+    let service = (&wanted.service, &wanted.spec);
     let (node, _) = answers
         .iter()
-        .find(|(node, answer)| answer.is_none() && may_run(engine, (service, spec), **node))?;
-    let (node, name) = (node_name(engine, *node), volume.name());
-    let risk = Risk::warning(
+        .find(|(node, answer)| answer.is_none() && may_run(engine, service, **node))?;
+    let node = node_name(engine, *node);
+    let name = wanted.volume.name();
+    Some(Risk::new(
         RiskKind::OtherData,
         name,
         format!(
             "{node} does not answer; if Docker has a volume {name} there, the service does not use it"
         ),
-    );
-    match is_found
-        || spec.mentions(DockerRecord::STACK_IMAGE)
-        || answers.values().flatten().any(|answer| answer.is_in_swarm)
-    {
-        true => {
-            Some(risk.needing_consent(format!("wait for {node}, or exclude it by a constraint")))
-        }
-        false => spec.is_of_swarm().then_some(risk),
-    }
+        format!("wait for {node}, or exclude it by a constraint"),
+    ))
 }

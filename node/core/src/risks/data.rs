@@ -1,14 +1,14 @@
-//! Data that a service would leave behind, no longer protect, or no longer open.
+//! Data that a service would leave behind, or no longer protect.
 
 use std::path::Path;
 
-use dunlin_state::desired::{Desired, mounted_items};
+use dunlin_state::desired::Desired;
 use dunlin_state::model::{
-    Cause, DockerRecord, HeldVolume, ItemKind, Keys, MountKind, Policy, Risk, RiskKind, ServiceKey,
-    ServiceSpec, VolumeId, VolumeMount, VolumeScope,
+    Cause, DockerRecord, HeldVolume, MountKind, Policy, Risk, RiskKind, ServiceKey, ServiceSpec,
+    VolumeId, VolumeMount, VolumeScope,
 };
 
-use super::{Change, Named};
+use super::{Change, Comparison, Named};
 
 /// A mount with all that decides which data it shows.
 struct Mounted<'a> {
@@ -138,7 +138,13 @@ impl<'a> Mounted<'a> {
     }
 }
 
-pub(super) fn risks(change: &Change<'_>, old: Named<'_>, stored: &[HeldVolume]) -> Vec<Risk> {
+/// Whether the service has data, and keeps it with its new specification.
+pub(super) fn keeps_data(old: Named<'_>, new: Named<'_>, stored: &[HeldVolume]) -> bool {
+    Mounted::all(old, stored)
+        .any(|old| old.has_data() && Mounted::all(new, stored).any(|new| new.is_same(&old)))
+}
+
+pub(super) fn compare(change: &Change<'_>, old: Named<'_>, stored: &[HeldVolume]) -> Comparison {
     let new = Vec::from_iter(Mounted::all((change.key, &change.new.spec), stored));
     // Only the image may have declared a volume at a place that now gets a mount.
     let added = new
@@ -151,7 +157,8 @@ pub(super) fn risks(change: &Change<'_>, old: Named<'_>, stored: &[HeldVolume]) 
         mount,
         stored,
     });
-    let (mut risks, mut has_data) = (Vec::new(), false);
+    let mut risks = Vec::new();
+    let mut notes = Vec::new();
     for old in Mounted::all(old, stored).chain(implied) {
         risks.extend(fewer_copies(change, &old, &new));
         // A commit does not rely on the reports of other nodes.
@@ -162,21 +169,31 @@ pub(super) fn risks(change: &Change<'_>, old: Named<'_>, stored: &[HeldVolume]) 
                 || old.mount.kind().is_bind()
                 || old.mount.kind() == MountKind::Anonymous);
         if old.has_data() || may_have_data {
-            has_data |= new.iter().any(|new| new.is_same(&old));
             risks.extend(unsaved_updates(change, &old));
             risks.extend(new.iter().filter_map(|new| hidden(&old, new)));
-            risks
-                .extend(no_volume_any_more(&old, &new).or_else(|| left_behind(change, &old, &new)));
+            if let Some(risk) = no_volume_any_more(&old, &new) {
+                risks.push(risk);
+            } else if let Some(departure) = left_behind(change, &old, &new) {
+                if departure.is_harmless && !change.is_unattended {
+                    notes.push(departure.message);
+                } else {
+                    let source = &old.mount.source;
+                    let fix = how_to_keep(&old, &new);
+                    risks.push(Risk::new(
+                        RiskKind::OtherData,
+                        source,
+                        departure.message,
+                        fix,
+                    ));
+                }
+            }
         }
     }
-    risks.extend(passwords(change, old.1).filter(|_| has_data));
-    for risk in risks
-        .iter_mut()
-        .filter(|risk| risk.kind == RiskKind::OtherData)
-    {
-        risk.fix.take_if(|_| change.undoes_failure());
+    if change.undoes_failure() {
+        let undone = risks.extract_if(.., |risk| risk.kind == RiskKind::OtherData);
+        notes.extend(undone.map(|risk| risk.message));
     }
-    risks
+    Comparison { risks, notes }
 }
 
 /// Volumes that a new service would get empty, while its namespace has unused data under a name that commands take for
@@ -215,7 +232,7 @@ pub(super) fn overlooked<'a>(
             "to use that data, write 'name: {}' in the volume {short} of the file",
             meant.name()
         );
-        Some(Risk::warning(RiskKind::OtherData, source, message).needing_consent(fix))
+        Some(Risk::new(RiskKind::OtherData, source, message, fix))
     });
     found.collect()
 }
@@ -238,10 +255,12 @@ pub(super) fn beside<'a>(change: &Change<'_>, stored: impl Fn() -> &'a [HeldVolu
             new.name(),
             old.service
         );
-        Some(
-            Risk::warning(RiskKind::OtherData, &old.mount.source, message)
-                .needing_consent("keep the names of the workload and its claim"),
-        )
+        Some(Risk::new(
+            RiskKind::OtherData,
+            &old.mount.source,
+            message,
+            "keep the names of the workload and its claim",
+        ))
     });
     risks.collect()
 }
@@ -265,8 +284,8 @@ fn no_volume_any_more(old: &Mounted<'_>, new: &[Mounted<'_>]) -> Option<Risk> {
         "{key} gets whatever its node has at {path}, and no longer the volume {}",
         whole.name
     );
-    let risk = Risk::warning(RiskKind::OtherData, path, message);
-    Some(risk.needing_consent("deploy its Compose file again".to_owned()))
+    let fix = "deploy its Compose file again";
+    Some(Risk::new(RiskKind::OtherData, path, message, fix))
 }
 
 /// Whether a file of the host now comes with the deploy, as it does once it has `:ro`.
@@ -276,7 +295,14 @@ fn is_shipped(change: &Change<'_>, old: &Mounted<'_>) -> bool {
     old.mount.kind().is_bind() && files.any(|file| file.target == old.target())
 }
 
-fn left_behind(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> Option<Risk> {
+/// A service no longer has its data at the same target.
+struct Departure {
+    message: String,
+    /// Whether the data is still in use: the program knows its new place, or another service has it.
+    is_harmless: bool,
+}
+
+fn left_behind(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> Option<Departure> {
     let (key, target, left) = (change.key, old.target(), old.name());
     let is_renamed = old.service != key;
     let is_removed = !change.before.services.contains_key(old.service);
@@ -294,12 +320,15 @@ fn left_behind(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> O
             && new.held().is_none()
     };
     let kept = new.iter().find(|new| new.is_same(old));
-    let (message, is_grave) = match (new.iter().find(|new| new.target() == target), kept) {
+    let departure = match (new.iter().find(|new| new.target() == target), kept) {
         (Some(new), _) if new.is_same(old) && !is_lost(new) => return None,
         // The target of a sidecar's volume is only a number.
         (_, Some(_)) if old.mount.is_of_companion() => return None,
         _ if is_renamed && is_used() => return None,
-        (Some(new), _) => replaced(old, new),
+        (Some(new), _) => Departure {
+            message: replaced(old, new),
+            is_harmless: false,
+        },
         (None, _)
             if old.mount.kind() == MountKind::Anonymous
                 || is_renamed
@@ -307,71 +336,46 @@ fn left_behind(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> O
         {
             return None;
         }
-        (None, Some(kept)) => (
-            format!(
+        (None, Some(kept)) => Departure {
+            message: format!(
                 "{key} gets its volume at {} and no longer at {target}, so its program may not find the data",
                 kept.target()
             ),
-            // The program may have been told about the new place.
-            !kept.is_announced(),
-        ),
-        (None, None) => (
-            format!("{key} has no mount at {target} any more, and its data stays behind in {left}"),
-            !old.mount.kind().is_bind() && !is_used(),
-        ),
+            is_harmless: kept.is_announced(),
+        },
+        (None, None) => Departure {
+            message: format!(
+                "{key} has no mount at {target} any more, and its data stays behind in {left}"
+            ),
+            is_harmless: is_used(),
+        },
     };
-    let risk = Risk::warning(RiskKind::OtherData, &old.mount.source, message);
-    Some(if is_grave {
-        risk.needing_consent(how_to_keep(old, new))
-    } else {
-        risk
-    })
+    Some(departure)
 }
 
-/// What it means that another mount takes the same target, and whether that needs consent.
-fn replaced(old: &Mounted<'_>, new: &Mounted<'_>) -> (String, bool) {
+/// What it means that another mount takes the same target.
+fn replaced(old: &Mounted<'_>, new: &Mounted<'_>) -> String {
     let (key, target, left) = (new.service, old.target(), old.name());
     if new.name() == left && new.spec.driver_of(new.mount) != old.spec.driver_of(old.mount) {
-        return (
-            format!(
-                "{key} gets a new volume at {target}, since the driver or its options change; the data may stay behind in {left}"
-            ),
-            true,
+        return format!(
+            "{key} gets a new volume at {target}, since the driver or its options change; the data may stay behind in {left}"
         );
     }
-    // The user has filled the volume, probably from that folder.
+    // The user may have filled the volume from that folder, or have forgotten the override file that names the folder.
     if old.mount.kind().is_bind() && !new.mount.kind().is_bind() && new.held().is_some() {
-        return (
-            format!(
-                "{key} now uses the data of {} at {target}, and no longer {left}",
-                new.name()
-            ),
-            false,
+        return format!(
+            "{key} now uses the data of {} at {target}, and no longer {left}",
+            new.name()
         );
     }
     let is_empty = !new.mount.kind().is_bind()
         && new.spec.driver_of(new.mount).is_none()
         && new.held().is_none();
-    let message = format!(
+    format!(
         "{key} gets {}{} at {target}, and its data stays behind in {left}",
         new.name(),
         if is_empty { ", which is empty," } else { "" }
-    );
-    (
-        message,
-        !old.mount.kind().is_bind() || is_empty || has_other_home(old, new),
     )
-}
-
-/// Whether the same relative path now means another directory.
-fn has_other_home(old: &Mounted<'_>, new: &Mounted<'_>) -> bool {
-    match (old.spec.home(), new.spec.home()) {
-        (Some(before), Some(now)) => before != now,
-        (None, Some(_)) => {
-            Path::new(&old.mount.source).file_name() == Path::new(&new.mount.source).file_name()
-        }
-        (_, None) => false,
-    }
 }
 
 /// A new, empty volume that is mounted over a part of the data.
@@ -388,8 +392,12 @@ fn hidden(old: &Mounted<'_>, new: &Mounted<'_>) -> Option<Risk> {
             new.name(),
             old.name()
         );
-        Risk::warning(RiskKind::OtherData, &new.mount.source, message)
-            .needing_consent("fill the new volume first with `dunlin volume import`")
+        Risk::new(
+            RiskKind::OtherData,
+            &new.mount.source,
+            message,
+            "fill the new volume first with `dunlin volume import`",
+        )
     })
 }
 
@@ -404,7 +412,13 @@ fn how_to_keep(old: &Mounted<'_>, new: &[Mounted<'_>]) -> String {
     let is_folder_now = new
         .iter()
         .any(|new| new.target() == old.target() && new.mount.kind().is_bind());
+    let has_other_image = new.iter().any(|new| new.spec.image != old.spec.image);
     match (old.held(), empty_volume.map(Mounted::place)) {
+        (Some(_), Some(_)) if has_other_image && old.mount.kind() == MountKind::Named => format!(
+            "keep {} at {} (if the new image cannot read the old files, as after a major upgrade of a database, dump the data before you accept and load the dump afterwards)",
+            old.name(),
+            old.target()
+        ),
         // `status` advises a named volume in place of an anonymous one.
         (Some(from), Some((namespace, name))) if old.mount.kind() == MountKind::Anonymous => {
             format!(
@@ -454,10 +468,11 @@ fn fewer_copies(change: &Change<'_>, old: &Mounted<'_>, new: &[Mounted<'_>]) -> 
     });
     ended
         .map(|(what, _)| {
-            Risk::warning(
+            Risk::new(
                 RiskKind::FewerCopies,
                 source,
                 format!("the {what} of {source} end, since no service asks for them any more"),
+                format!("keep the {what} in the file"),
             )
         })
         .collect()
@@ -471,83 +486,6 @@ fn unsaved_updates(change: &Change<'_>, old: &Mounted<'_>) -> Option<Risk> {
         let message = format!(
             "{source} is not backed up before this update or later ones, since 'backup_before_update' is gone"
         );
-        Risk::warning(RiskKind::FewerCopies, source, message)
+        Risk::new(RiskKind::FewerCopies, source, message, "keep 'backup_before_update'")
     })
-}
-
-/// Whether a variable beside this password names another service, as `DB_HOST=db` does beside `DB_PASSWORD`.
-fn is_for_other_service(change: &Change<'_>, password: &str) -> bool {
-    let upper = password.to_ascii_uppercase();
-    let Some(prefix) = upper
-        .rfind("PASS")
-        .or(upper.rfind("PW"))
-        .map(|at| &upper[..at])
-    else {
-        return false;
-    };
-    change.new.spec.environment.iter().any(|(name, value)| {
-        let name = name.to_ascii_uppercase();
-        let host = value.split(':').next().unwrap_or_default();
-        matches!(
-            name.strip_prefix(prefix),
-            Some("HOST" | "HOSTNAME" | "SERVER")
-        ) && ServiceKey::new(change.key.namespace(), host)
-            .is_ok_and(|other| other != *change.key && change.after.services.contains_key(&other))
-    })
-}
-
-/// Databases take their password from the first start, and ignore later values.
-fn passwords<'a>(change: &'a Change<'a>, old: &'a ServiceSpec) -> impl Iterator<Item = Risk> {
-    let Change {
-        key,
-        new,
-        before,
-        after,
-        ..
-    } = *change;
-    let is_password = |name: &str| {
-        name.to_ascii_lowercase()
-            .split(['_', '-', '.'])
-            .any(|word| word.contains("passw") || ["pass", "pw", "pwd"].contains(&word))
-    };
-    let variables = old.environment.iter().filter(move |(name, value)| {
-        is_password(name)
-            && !is_for_other_service(change, name)
-            && new
-                .spec
-                .environment
-                .get(*name)
-                .is_some_and(|now| now != *value)
-    });
-    let secrets =
-        mounted_items(&new.spec, key.namespace(), ItemKind::Secret).filter(move |secret| {
-            let both = before
-                .items
-                .secrets
-                .get(secret)
-                .zip(after.items.secrets.get(secret));
-            both.is_some_and(|(old, new)| {
-                old.content != new.content
-                    && new.labels.get(Keys::EXTENDS_LABEL) != Some(&old.content.to_string())
-                    && (is_password(secret.name())
-                        || old
-                            .labels
-                            .get(Keys::LABEL)
-                            .is_some_and(|keys| keys.split(',').any(is_password)))
-            })
-        });
-    // Swarm rotates a secret by mounting another one as the same file.
-    let files = old.secrets.iter().filter(move |old| {
-        is_password(old.file_name())
-            && new
-                .spec
-                .secrets
-                .iter()
-                .any(|new| new.file_name() == old.file_name() && new.source != old.source)
-    });
-    let names = variables
-        .map(|(name, _)| name.clone())
-        .chain(secrets.map(|secret| secret.name().to_owned()))
-        .chain(files.map(|file| file.file_name().to_owned()));
-    names.map(move |name| Risk::warning(RiskKind::Password, &name, format!("{name} changes, but the data of {key} may still have the old password; change it there too")))
 }

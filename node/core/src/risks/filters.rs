@@ -222,7 +222,7 @@ fn describe(
         )
     };
     let subject = format!("{}:{}", key.name(), way.port);
-    Some(Risk::warning(RiskKind::OpenRoute, subject, message).needing_consent(fix))
+    Some(Risk::new(RiskKind::OpenRoute, subject, message, fix))
 }
 
 /// The `allow` that replaces the filters. It holds for all ports of a service and on all hosts, so they must agree.

@@ -57,9 +57,7 @@ pub(super) fn risks(cluster: &impl Before, commands: &[Command]) -> Result<Vec<R
                 "keep the labels of {}, or run `dunlin stop {key}` first",
                 old.name
             );
-            risks.push(
-                Risk::warning(RiskKind::StopsSite, key.to_string(), text).needing_consent(fix),
-            );
+            risks.push(Risk::new(RiskKind::StopsSite, key.to_string(), text, fix));
         }
     }
     Ok(risks)

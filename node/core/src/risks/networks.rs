@@ -33,6 +33,6 @@ pub(super) fn risk(change: &Change<'_>) -> Option<Risk> {
     own.iter().filter(|network| !theirs.contains(network)).find_map(|network| {
         let twin = theirs.iter().find(|other| !own.contains(*other) && as_compose(other) == as_compose(network))?;
         let message = format!("{key} would be on the network {network}, and cannot reach the rest of its project on {twin}");
-        Some(Risk::warning(RiskKind::OtherNetwork, network, message).needing_consent("deploy the project's file instead"))
+        Some(Risk::new(RiskKind::OtherNetwork, network, message, "deploy the project's file instead"))
     })
 }

@@ -38,11 +38,11 @@ fn guards(route: &HttpRoute) -> BTreeSet<&'static str> {
     steps.chain(by_client.then_some(CLIENTS)).collect()
 }
 
-fn is_same(one: &HttpRoute, other: &HttpRoute) -> bool {
+pub(super) fn is_same(one: &HttpRoute, other: &HttpRoute) -> bool {
     (&one.host, &one.path, &one.when) == (&other.host, &other.path, &other.when)
 }
 
-fn covers(wide: &HttpRoute, narrow: &HttpRoute) -> bool {
+pub(super) fn covers(wide: &HttpRoute, narrow: &HttpRoute) -> bool {
     (wide.host == narrow.host || wide.host.is_empty())
         && narrow.path.starts_with(&wide.path)
         && wide.when.iter().all(|one| narrow.when.contains(one))
@@ -82,7 +82,7 @@ pub(super) fn risks(key: &ServiceKey, old: &ServiceSpec, new: &ServiceSpec) -> V
             path: old.path.clone(),
             ..new.clone()
         };
-        Some(weakened(key, old, &new)?.needing_consent(FIX))
+        weakened(key, old, &new)
     });
     opened.collect()
 }
@@ -96,7 +96,7 @@ fn weakened(key: &ServiceKey, old: &HttpRoute, new: &HttpRoute) -> Option<Risk> 
         "{key} answers at {}{} without its {lost}",
         new.host, new.path
     );
-    Some(Risk::warning(RiskKind::OpenRoute, &new.host, message))
+    Some(Risk::new(RiskKind::OpenRoute, &new.host, message, FIX))
 }
 
 fn strongest<'a>(spec: &'a ServiceSpec, like: &HttpRoute) -> Option<&'a HttpRoute> {
@@ -151,9 +151,9 @@ pub(super) fn added<'a>(
             .min_by_key(|old| guards(old).len());
         if let Some(old) = served.or_else(|| past.iter().find_map(|(_, spec)| strongest(spec, new)))
         {
-            return Some(weakened(key, old, new)?.needing_consent(FIX));
+            return weakened(key, old, new);
         }
-        // A public path below a protected site is usual.
+        // A new public path below a protected site.
         let wider = near
             .clone()
             .flat_map(|spec| &spec.traffic.http)
@@ -210,13 +210,14 @@ pub(super) fn outdated(change: &Change<'_>) -> Vec<Risk> {
     });
     // The caller may not be allowed to see those services.
     let warn = |name: &&str| {
-        Risk::warning(
-            RiskKind::OpenRoute,
+        Risk::new(
+            RiskKind::Unenforced,
             *name,
             format!(
                 "other services that use the middleware '{name}' of {} keep its former settings until they are deployed again",
                 change.key
             ),
+            "deploy those services in the same change",
         )
     };
     used.map(warn).collect()

@@ -76,35 +76,43 @@ pub(super) fn risks(key: &ServiceKey, old: &ServiceSpec, new: &ServiceSpec) -> O
     (!lost.is_empty()).then(|| {
         let message =
             format!("{key} would lose its '{lost}', so calls that are dropped now may pass");
-        Risk::warning(RiskKind::OpenRoute, key.name(), message).needing_consent("keep the rules")
+        Risk::new(RiskKind::OpenRoute, key.name(), message, "keep the rules")
     })
 }
 
 /// Names the lists of clients that callers of a shared network can pass, because they reach the replicas' own addresses.
-pub(super) fn bypassed(change: &super::Change<'_>) -> Option<Risk> {
-    let (key, spec) = (change.key, &*change.new.spec);
-    let (traffic, old) = (&spec.traffic, change.before.services.get(key));
-    let is_known = key.is_instance() || old.is_some_and(|old| *old.spec == *spec);
-    if is_known || traffic.allow.is_empty() && traffic.deny.is_empty() || traffic.callers.is_some()
-    {
+pub(super) fn bypassed(change: &super::Change<'_>, old: Option<&ServiceSpec>) -> Option<Risk> {
+    let key = change.key;
+    let spec = &*change.new.spec;
+    // A one-off run copies the lists of its service.
+    if key.is_instance() || spec.job.is_some() {
         return None;
     }
-    let message = if network_mode(spec) == Some(&NetworkMode::Host) {
-        format!(
-            "{key} uses the network of its host, where 'allow' and 'deny' do not close its own ports; close them in the host's firewall"
-        )
-    } else {
-        let network = spec
-            .networks
-            .iter()
-            .find(|network| network.is_external())
-            .filter(|_| !uses_host_network(spec))?;
-        format!(
-            "'allow' and 'deny' of {key} do not bind containers of the shared network '{}' that call a replica's own address; 'callers' does",
-            network.name()
-        )
-    };
-    Some(Risk::warning(RiskKind::Unenforced, key.name(), message))
+    bypass(key, spec).filter(|risk| old.and_then(|old| bypass(key, old)).as_ref() != Some(risk))
+}
+
+fn bypass(key: &ServiceKey, spec: &ServiceSpec) -> Option<Risk> {
+    let traffic = &spec.traffic;
+    if traffic.allow.is_empty() && traffic.deny.is_empty() || traffic.callers.is_some() {
+        return None;
+    }
+    let risk = |message, fix| Risk::new(RiskKind::Unenforced, key.name(), message, fix);
+    if network_mode(spec) == Some(&NetworkMode::Host) {
+        let message = format!(
+            "{key} uses the network of its host, where 'allow' and 'deny' do not close its own ports"
+        );
+        return Some(risk(message, "give it a network of its own"));
+    }
+    let network = spec
+        .networks
+        .iter()
+        .find(|network| network.is_external())
+        .filter(|_| !uses_host_network(spec))?;
+    let message = format!(
+        "'allow' and 'deny' of {key} do not bind containers of the shared network '{}' that call a replica's own address",
+        network.name()
+    );
+    Some(risk(message, "name its 'callers'"))
 }
 
 fn check_size(lengths: &[Option<usize>], limits: &[Bandwidth]) -> Result<(), String> {

@@ -15,7 +15,7 @@ pub(super) fn risks<'a>(
         let is_undone = known.labels.contains_key(RiskKind::ROTATED_LABEL) && !new.labels.as_ref()?.contains_key(RiskKind::ROTATED_LABEL);
         (is_undone && known.stored != new.stored).then(|| {
             let message = format!("secret {item} was updated since its last deploy, and would get the value of the project's files again");
-            Risk::warning(RiskKind::RotatedSecret, item.name(), message).needing_consent("put the new value into the files")
+            Risk::new(RiskKind::RotatedSecret, item.name(), message, "put the new value into the files")
         })
     })
 }

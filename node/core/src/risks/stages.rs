@@ -22,8 +22,10 @@ pub(super) fn risk(change: &Change<'_>) -> Option<Risk> {
     let text = format!(
         "port {lost} of {key} would close at once, while the replicas that serve it wait for their update"
     );
-    Some(
-        Risk::warning(RiskKind::Unstaged, key.to_string(), text)
-            .needing_consent("keep the old port beside the new one until all replicas are updated"),
-    )
+    Some(Risk::new(
+        RiskKind::Unstaged,
+        key.to_string(),
+        text,
+        "keep the old port beside the new one until all replicas are updated",
+    ))
 }

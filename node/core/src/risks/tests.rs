@@ -1,6 +1,8 @@
 use std::sync::Arc;
 
-use dunlin_state::model::{HttpRoute, HttpStep, Standby, VolumeId, VolumeMount, VolumeScope};
+use dunlin_state::model::{
+    HttpRoute, HttpStep, PortSpec, Publication, Standby, VolumeId, VolumeMount, VolumeScope,
+};
 
 use super::*;
 use crate::engine::controller::tests::test_cluster::key;
@@ -54,7 +56,7 @@ impl Cluster {
     fn risks(&self, commands: &[Command]) -> String {
         let found = assess(self, commands, &Consent::default()).unwrap();
         let refused = found.refused.iter().map(|risk| risk.name() + "!");
-        Vec::from_iter(refused.chain(found.warnings.iter().map(Risk::name))).join(" ")
+        Vec::from_iter(refused.chain(found.accepted.iter().map(Risk::name))).join(" ")
     }
 }
 
@@ -110,7 +112,9 @@ fn a_service_keeps_the_data_that_it_has_written() {
         ),
         ("data:/db", "data:/elsewhere", "other-data:data!"),
         ("/srv/db:/db", "new:/db", "other-data:/srv/db!"),
-        ("/srv/db:/db", "/mnt/db:/db", "other-data:/srv/db"),
+        ("/srv/db:/db", "/mnt/db:/db", "other-data:/srv/db!"),
+        ("/srv/db:/db", "older:/db", "other-data:/srv/db!"),
+        ("/srv/db:/db", "", "other-data:/srv/db!"),
         ("unused:/db", "new:/db", ""),
         ("data:/db:ro", "new:/db:ro", ""),
         ("data:/db:cache", "new:/db:cache", ""),
@@ -162,6 +166,8 @@ fn neither_a_new_name_nor_a_removal_hides_a_risk() {
         replicas: 1,
         running: true,
         is_unfinished: false,
+        stamp: Default::default(),
+        removal: None,
     };
     let removed = Cluster {
         removed: vec![gone],
@@ -195,8 +201,8 @@ fn consent_covers_only_what_it_names() {
 fn the_password_of_another_service_is_not_in_the_data_of_its_client() {
     for (host, warning) in [
         ("mysql:3306", ""),
-        ("db", "password:DB_PASSWORD"),
-        ("%", "password:DB_PASSWORD"),
+        ("db", "changed-password:DB_PASSWORD!"),
+        ("%", "changed-password:DB_PASSWORD!"),
     ] {
         let with = |password: &str| ServiceSpec {
             environment: [("DB_HOST", host), ("DB_PASSWORD", password)]
@@ -214,17 +220,17 @@ fn the_password_of_another_service_is_not_in_the_data_of_its_client() {
 }
 
 #[test]
-fn the_end_of_backups_before_updates_warns() {
+fn the_end_of_backups_before_updates_needs_consent() {
     let mut saved = database("data:/db");
     saved.policy.backup_before_update = true;
     let cluster = Cluster::with(saved.clone());
     assert_eq!(cluster.risks(&[deploy("db", saved)]), "");
     let unsaved = deploy("db", database("data:/db"));
-    assert_eq!(cluster.risks(&[unsaved]), "fewer-copies:data");
+    assert_eq!(cluster.risks(&[unsaved]), "fewer-copies:data!");
 }
 
 #[test]
-fn a_new_password_only_warns_and_ended_copies_stop_only_a_commit() {
+fn a_new_password_and_ended_copies_need_consent_unless_their_update_has_failed() {
     let with = |password: &str, copies| {
         let mut spec = database("data:/db");
         spec.environment
@@ -240,19 +246,136 @@ fn a_new_password_only_warns_and_ended_copies_stop_only_a_commit() {
         }));
         spec
     };
-    let (cluster, mut unattended) = (Cluster::with(with("old", 1)), Consent::default());
-    unattended.is_unattended = true;
-    for (spec, warning, passes) in [
-        (with("new", 1), "password:DB_PASSWORD", true),
-        (with("old", 0), "fewer-copies:data", false),
+    let cluster = Cluster::with(with("old", 1));
+    for (spec, expected) in [
+        (with("new", 1), "changed-password:DB_PASSWORD!"),
+        (with("old", 0), "fewer-copies:data!"),
     ] {
-        let commands = vec![deploy("db", spec)];
-        assert_eq!(cluster.risks(&commands), warning);
-        assert_eq!(
-            check(&cluster, commands, &unattended).unwrap().is_ok(),
-            passes
-        );
+        assert_eq!(cluster.risks(&[deploy("db", spec)]), expected);
     }
+
+    let mut updated = Cluster::with(with("old", 0));
+    updated.desired = preview(&updated.desired, &[deploy("db", with("new", 1))]).unwrap();
+    let back = [deploy("db", with("old", 0))];
+    assert_eq!(
+        updated.risks(&back),
+        "fewer-copies:data! changed-password:DB_PASSWORD!"
+    );
+    let db = updated.desired.services.get_mut(&key("db")).unwrap();
+    db.rollout.reason = Some("slot 0 exited with code 1".to_owned());
+    assert_eq!(updated.risks(&back), "");
+    assert_eq!(
+        updated.risks(&[deploy("db", with("third", 1))]),
+        "changed-password:DB_PASSWORD!"
+    );
+}
+
+#[test]
+fn a_password_in_a_url_belongs_to_the_service_that_it_names() {
+    for (host, expected) in [
+        ("db", "changed-password:URL!"),
+        ("web", ""),
+        ("mail.example.org", ""),
+    ] {
+        let web = |password: &str| {
+            let mut spec = database("");
+            let url = format!("postgres://app:{password}@{host}/shop");
+            spec.environment.insert("URL".to_owned(), url);
+            deploy("web", spec)
+        };
+        let mut cluster = Cluster::with(database("data:/db"));
+        cluster.desired = preview(&cluster.desired, &[web("old")]).unwrap();
+        assert_eq!(cluster.risks(&[web("new")]), expected, "{host}");
+    }
+}
+
+/// Words such as `127.0.0.1@5432:5432`, `allow=10.0.0.0/8` and `a.test/api`.
+fn served(words: &str) -> ServiceSpec {
+    let mut spec = database("");
+    spec.ports.push(PortSpec {
+        target: 80,
+        ..PortSpec::default()
+    });
+    for word in words.split_whitespace() {
+        if let Some(network) = word.strip_prefix("allow=") {
+            spec.traffic.allow.push(network.parse().unwrap());
+        } else if let Some(network) = word.strip_prefix("deny=") {
+            spec.traffic.deny.push(network.parse().unwrap());
+        } else if let Some((address, ports)) = word.split_once('@') {
+            let (port, target) = ports.split_once(':').unwrap();
+            let target = target.parse().unwrap();
+            let place = Publication {
+                port: port.parse().unwrap(),
+                host_ip: (!address.is_empty()).then(|| address.to_owned()),
+            };
+            match spec.ports.iter_mut().find(|one| one.target == target) {
+                Some(known) => known.also.push(place),
+                None => spec.ports.push(PortSpec {
+                    target,
+                    published: Some(place.port),
+                    host_ip: place.host_ip,
+                    ..PortSpec::default()
+                }),
+            }
+        } else {
+            let (host, path) = word.split_at(word.find('/').unwrap_or(word.len()));
+            spec.traffic.http.push(HttpRoute {
+                host: host.to_owned(),
+                path: path.to_owned(),
+                port: Some(80),
+                ..HttpRoute::default()
+            });
+        }
+    }
+    spec
+}
+
+fn check_ways_in(cases: &[(&str, &str, &str)]) {
+    for (old, new, expected) in cases {
+        let risks = Cluster::with(served(old)).risks(&[deploy("db", served(new))]);
+        assert_eq!(risks, *expected, "{old} to {new}");
+    }
+}
+
+#[test]
+fn a_published_port_does_not_widen() {
+    let wider = "open-route:db!";
+    check_ways_in(&[
+        ("127.0.0.1@1:5", "@1:5", "open-route:db:1!"),
+        ("127.0.0.1@1:5", "@1:6", "open-route:db:1!"),
+        ("127.0.0.1@1:5", "127.0.0.1@1:5 @2:5", "open-route:db:2!"),
+        ("127.0.0.1@1:5", "10.0.0.1@1:5", "open-route:db:1!"),
+        ("10.0.0.1@1:5", "0.0.0.0@1:5", "open-route:db:1!"),
+        ("10.0.0.1@1:5", "10.0.0.2@1:5", ""),
+        ("@1:5", "127.0.0.1@1:5", ""),
+        ("", "@1:5", ""),
+        ("@1:5 allow=10.0.0.0/8", "@1:5", wider),
+        ("@1:5 allow=10.0.0.0/16", "@1:5 allow=10.0.0.0/8", wider),
+        ("@1:5 allow=10.0.0.0/8", "@1:5 allow=10.0.0.0/16", ""),
+        ("@1:5 allow=10.0.0.0/8", "127.0.0.1@1:5", ""),
+        ("a.test deny=10.0.0.0/8", "a.test", wider),
+        ("@1:5 deny=10.0.0.0/8", "@1:5 allow=192.0.2.0/24", ""),
+    ]);
+}
+
+#[test]
+fn a_port_or_route_does_not_end_without_a_replacement() {
+    let closed = "closed-route:db!";
+    check_ways_in(&[
+        ("@1:5", "", closed),
+        ("@1:5 @2:6", "@2:6", closed),
+        ("a.test b.test", "a.test", closed),
+        ("@1:5", "@2:5", ""),
+        ("@1:5", "a.test", ""),
+        ("a.test a.test/api", "a.test", ""),
+    ]);
+    let cluster = Cluster::with(served("@1:5"));
+    let proxy = ServiceSpec {
+        image: "proxy".to_owned(),
+        ..served("@1:5")
+    };
+    let handed_over = [deploy("db", served("")), deploy("proxy", proxy)];
+    assert_eq!(cluster.risks(&handed_over), "");
 }
 
 #[test]
@@ -316,7 +439,7 @@ fn another_service_cannot_open_a_route() {
     for (path, steps, expected) in [
         ("", vec![], "open-route:a.test!"),
         ("", only("0.0.0.0/0"), "open-route:a.test!"),
-        ("/public", vec![], "open-route:a.test"),
+        ("/public", vec![], "open-route:a.test!"),
         ("", only("10.0.0.0/8"), ""),
     ] {
         assert_eq!(
@@ -383,6 +506,8 @@ fn a_successor_without_a_file_names_the_writers_that_its_node_knows() {
         replicas: 1,
         running: true,
         is_unfinished: false,
+        stamp: Default::default(),
+        removal: None,
     });
     assert_eq!(
         co_writers(&cluster, &key("pg"), &spec).unwrap(),

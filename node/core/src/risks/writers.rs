@@ -16,8 +16,12 @@ pub(super) fn risks(cluster: &impl Before, change: &Change<'_>) -> Vec<Risk> {
     let old = change.before.services.get(key);
     let scaled = old.and_then(|old| SharedData::between(key, old, new, || cluster.history(key)));
     let scaled = scaled.map(|shared| {
-        Risk::warning(RiskKind::SharedData, &shared.source, shared.to_string())
-            .needing_consent(shared.fix())
+        Risk::new(
+            RiskKind::SharedData,
+            &shared.source,
+            shared.to_string(),
+            shared.fix(),
+        )
     });
     scaled
         .into_iter()
@@ -92,10 +96,12 @@ fn second_server(change: &Change<'_>) -> Option<Risk> {
         .filter(|(other, _)| !is_meant(change, other) && rival(change.before).is_none())?;
     let message =
         format!("{key} and {other} would both write to {source}, which destroys databases");
-    Some(
-        Risk::warning(RiskKind::SharedData, source, message)
-            .needing_consent(format!("stop or remove {other} first")),
-    )
+    Some(Risk::new(
+        RiskKind::SharedData,
+        source,
+        message,
+        format!("stop or remove {other} first"),
+    ))
 }
 
 /// A second copy of a project gets its own named volumes, but `./data` is the same folder in both.
@@ -123,7 +129,7 @@ fn folder_of_another_project(change: &Change<'_>) -> Option<Risk> {
     let fix = format!(
         "deploy a second copy from another folder; if the project was renamed, remove {other} first"
     );
-    Some(Risk::warning(RiskKind::SharedData, path, message).needing_consent(fix))
+    Some(Risk::new(RiskKind::SharedData, path, message, fix))
 }
 
 /// The folder of a database, or that of a program which has no other. Two instances with a folder each may share a third.
@@ -211,7 +217,7 @@ fn beside_another(cluster: &impl Before, change: &Change<'_>) -> Option<Risk> {
             ),
             _ => return None,
         };
-        Some(Risk::warning(RiskKind::SharedData, source, message).needing_consent(fix))
+        Some(Risk::new(RiskKind::SharedData, source, message, fix))
     })
 }
 

@@ -19,16 +19,8 @@ pub(super) fn risks(view: &ClusterView) -> impl Iterator<Item = Fault> {
     let running = services.filter(|(_, service)| service.running);
     running.filter_map(move |(key, service)| {
         let risk = filters::open(&view.desired, key, &hosts)?;
-        let accepted = service.spec.all_labels().get("dunlin.accept").cloned();
-        let consent = Consent::default().and(&accepted.unwrap_or_default(), false);
+        let consent = Consent::default().and_labels(&service.spec);
         let name = (rule::UNFILTERED, &*key.to_string());
-        (!consent.allows(&risk)).then(|| {
-            risk_in(
-                key.namespace(),
-                name,
-                risk.message,
-                risk.fix.unwrap_or_default(),
-            )
-        })
+        (!consent.allows(&risk)).then(|| risk_in(key.namespace(), name, risk.message, risk.fix))
     })
 }

@@ -44,14 +44,18 @@ pub(super) fn read_env_file(
         outside,
         into,
         unset: Vec::new(),
+        marked: None,
     };
     while parser.skip_to_statement() && !report.is_full() {
         let rest = parser.rest;
         let place = LazyCell::new(|| place(text, rest));
         let statement = parser.statement();
         let mut unset = std::mem::take(&mut parser.unset);
+        let marked = parser.marked.take();
         match statement {
             Ok(name) => {
+                let marked = marked.map(|text| (name.clone(), text));
+                report.marked.extend(marked);
                 let value = parser.into.get(&name);
                 bytes += value.map_or(0, String::len);
                 if bytes > MAX_VALUES {
@@ -117,6 +121,8 @@ struct Parser<'a> {
     into: &'a mut Variables,
     /// The variables of the current statement that are not set.
     unset: Vec<Finding>,
+    /// The last value, if a variable has left a gap in it.
+    marked: Option<String>,
 }
 
 impl Parser<'_> {
@@ -213,6 +219,7 @@ impl Parser<'_> {
         if !text.contains('$') {
             return Ok(text.to_owned());
         }
+        self.marked = super::interpolate::marked(text, &[self.outside, self.into]);
         interpolate_among(text, &[self.outside, self.into], &mut self.unset)
             .map_err(|finding| finding.text)
     }

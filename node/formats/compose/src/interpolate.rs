@@ -47,8 +47,30 @@ pub(super) fn interpolate_among(
         at: 0,
         dollars: 0,
         out_bytes: 0,
+        marks_gaps: false,
     };
     run.until_end(0, false)
+}
+
+/// Stands before and after the name of a variable in a [`marked`] text.
+pub(super) const GAP: char = '\0';
+
+/// Like [`interpolate_among`], but a variable that is not set and has no default leaves its name. `None` without one.
+pub(super) fn marked(text: &str, variables: &[&Variables]) -> Option<String> {
+    if !text.contains('$') {
+        return None;
+    }
+    let mut run = Run {
+        variables,
+        unset: &mut Vec::new(),
+        text,
+        at: 0,
+        dollars: 0,
+        out_bytes: 0,
+        marks_gaps: true,
+    };
+    let marked = run.until_end(0, false).ok()?;
+    marked.contains(GAP).then_some(marked)
 }
 
 struct Run<'a> {
@@ -58,6 +80,7 @@ struct Run<'a> {
     at: usize,
     dollars: usize,
     out_bytes: usize,
+    marks_gaps: bool,
 }
 
 enum Operator {
@@ -228,6 +251,9 @@ impl<'a> Run<'a> {
             hint: None,
             unset: Some(name.to_owned()),
         });
+        if self.marks_gaps {
+            return format!("{GAP}{name}{GAP}");
+        }
         String::new()
     }
 

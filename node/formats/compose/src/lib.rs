@@ -26,6 +26,7 @@ pub mod edit;
 mod environment;
 mod fault;
 mod files;
+mod gaps;
 mod generic;
 mod health;
 mod http;
@@ -84,6 +85,7 @@ pub use docs::documentation;
 pub use dotenv::{read_variables, write_variables};
 pub use fault::{ComposeError, Position, Warning};
 pub use files::{Files, decoded_variables};
+pub use gaps::{Gap, GapOwner, GapPlace};
 pub use http::{
     borrow_middlewares, follow_app_protocol, is_public_entry_point, lacks_middlewares, routes_of,
 };

@@ -56,6 +56,8 @@ pub struct Origin {
     pub home: Option<PathBuf>,
     /// The sources of bind mounts that the files give as relative paths, resolved against `directory`.
     pub relative: BTreeSet<String>,
+    /// The places of variables that are not set.
+    pub gaps: Vec<super::Gap>,
 }
 
 /// Reads a Compose file, or finds all its faults.
@@ -130,7 +132,9 @@ fn read(
         top.field(report, key, field);
     }
     let passed = passed(root.node, context.directory);
-    Some(top.project(report, context, named, passed))
+    let mut project = top.project(report, context, named, passed);
+    project.origin.gaps = super::gaps::find(&root, report, context.variables);
+    Some(project)
 }
 
 #[derive(Default)]

@@ -27,6 +27,8 @@ pub(super) struct Report<'s> {
     pub(super) included: std::collections::BTreeMap<Position, String>,
     /// See [`Origin::relative`](super::Origin::relative).
     pub(super) relative: std::collections::BTreeSet<String>,
+    /// The variables of `env_file`s that have gaps: their [`marked`](super::interpolate::marked) values, by their names.
+    pub(super) marked: std::collections::BTreeSet<(String, String)>,
 }
 
 impl<'s> Report<'s> {
@@ -40,6 +42,7 @@ impl<'s> Report<'s> {
             guard: None,
             included: Default::default(),
             relative: Default::default(),
+            marked: Default::default(),
         }
     }
 

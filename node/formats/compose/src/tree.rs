@@ -19,6 +19,8 @@ pub struct Node {
     pub value: Value,
     /// Whether the value is written without quotes and variables, so that YAML may parse it as a number.
     pub(super) plain: bool,
+    /// The text as [`marked`](super::interpolate::marked) writes it, if a variable has left a gap in it.
+    pub(super) marked: Option<Box<str>>,
     /// How this value merges with that of an earlier file.
     pub(super) tag: MergeTag,
     /// Number of nodes in this subtree, with aliases expanded.
@@ -64,6 +66,7 @@ impl Node {
             at,
             value,
             plain: false,
+            marked: None,
             tag: MergeTag::None,
             size,
             bytes,

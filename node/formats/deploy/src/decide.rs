@@ -27,6 +27,8 @@ pub struct Deployment {
     /// Files of the caller's machine with which new volumes begin.
     pub seeds: Vec<Seed>,
     pub edits: crate::Edits,
+    /// The risks that only the files show. The daemon adds those that the change of desired state has.
+    pub risks: Vec<Risk>,
     /// Registries for which nodes need logins.
     pub registries: BTreeSet<String>,
     /// Configs with earlier contents of files, which nothing needs any more.
@@ -87,7 +89,8 @@ pub fn decide(
     let mut project = project.clone();
     let mut notes = Vec::new();
     if !matches!(options.kind, Kind::Single)
-        && let Some(namespace) = ownership::settle(&mut project, options, snapshot, &mut notes)?
+        && let Some(namespace) =
+            ownership::settle(&mut project, options, facts, snapshot, &mut notes)?
     {
         return Err(Undecided::Elsewhere(namespace));
     }
@@ -154,6 +157,10 @@ fn plan(
     placed: binds::Placed,
     mut notes: Vec<String>,
 ) -> Result<Deployment, Undecided> {
+    let mut risks = Vec::new();
+    if !matches!(options.kind, Kind::Once(_)) {
+        risks = crate::unset::risks(&project, facts, snapshot);
+    }
     project.services = folded(&project.services);
     notes.extend(project.warnings.iter().map(ToString::to_string));
     if !matches!(options.kind, Kind::Once(_)) {
@@ -161,7 +168,7 @@ fn plan(
         notes.extend(clustered::notes(&project, snapshot));
         limits::note(&project, snapshot, &mut notes);
         crate::dangling::note(&project, snapshot, &mut notes);
-        crate::closed::note(&project, snapshot, &mut notes);
+        risks.extend(orphans::contested_routes(&project, snapshot));
     }
     orphans.report(&project, options.remove_orphans, &mut notes);
     manifests::claims::record(&mut project, snapshot);
@@ -177,9 +184,12 @@ fn plan(
     Contents::after(&project, facts, snapshot).check_stages(&request, snapshot, &mut notes)?;
     let is_project = matches!(options.kind, Kind::Project) && !options.is_look;
     let removes = orphans.services.iter().filter(|_| options.remove_orphans);
+    let listed = crate::file_list::settle(read, options, facts, snapshot);
+    risks.extend(listed.risks);
     let files = is_project.then(|| {
         kept::item(
             read,
+            listed.record,
             &project,
             (options, facts),
             (&request, snapshot),
@@ -198,6 +208,7 @@ fn plan(
         folders: placed.folders,
         seeds: placed.seeds,
         edits: placed.edits,
+        risks,
         registries: BTreeSet::new(),
         outdated: binds::carry::outdated(&project.items, snapshot),
         stops: orphans.with_data(),
@@ -348,7 +359,7 @@ fn follow_edits(services: &mut [DeployService], edits: &crate::Edits, snapshot: 
     }
 }
 
-/// With `--fresh` an empty volume may replace a folder, but not another volume.
+/// With `--fresh` an empty volume may replace a folder, but not another volume. `--replace-secrets` names its change too.
 fn consent(project: &Project, options: &Options, snapshot: &Snapshot) -> String {
     let known = project
         .services
@@ -357,8 +368,9 @@ fn consent(project: &Project, options: &Options, snapshot: &Snapshot) -> String 
     let folders = known
         .flat_map(|known| &known.spec.volumes)
         .filter(|mount| options.is_fresh && mount.kind().is_bind());
-    let risks = folders
-        .map(|mount| Risk::warning(RiskKind::OtherData, &mount.source, String::new()).name());
+    let risks = folders.map(|mount| RiskKind::OtherData.about(&mount.source));
+    let replaces = options.secrets == Some(dunlin_api::ChangedSecrets::Replace);
+    let risks = risks.chain(replaces.then(|| RiskKind::ChangedPassword.name().to_owned()));
     risks.fold(options.accept.clone(), |all, risk| format!("{all},{risk}"))
 }
 

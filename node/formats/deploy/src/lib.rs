@@ -12,7 +12,6 @@ mod adaptation;
 mod binds;
 pub mod builds;
 mod choice;
-mod closed;
 mod clustered;
 mod container_names;
 mod contents;
@@ -21,6 +20,7 @@ mod dangling;
 mod decide;
 mod external;
 mod facts;
+pub mod file_list;
 mod images;
 mod kept;
 mod limits;
@@ -43,6 +43,7 @@ mod stopping;
 mod submission;
 #[cfg(test)]
 mod tests;
+mod unset;
 
 pub use adaptation::Adaptation;
 pub use binds::project_home::needs_new_home;
@@ -52,6 +53,7 @@ pub use contents::PROJECT_LABEL;
 pub use decide::{Deployment, Lookup, Undecided, decide, services_of};
 pub use dunlin_state::model::pin;
 pub use facts::{Built, Facts, OnDisk};
+pub use file_list::{FileRecord, Listing};
 pub use images::registries;
 pub use kept::{Editable, Kept, KeptSecret, Marks, Versions, mark};
 pub use manifests::early::EarlyHooks;
@@ -63,7 +65,9 @@ pub use options::{Kind, Options, Pull};
 pub use orphans::{
     hidden_routes, not_replaced, offer_entrances, release_entrances, taken_entrances,
 };
+pub use ownership::checkouts::Checkout;
 pub use parts::ProjectParts;
 pub use refusal::{Choice, Refusal, Setting};
 pub use stopping::{StopStage, stop_limit, stop_order};
 pub use submission::{NamedFiles, Source, Submission};
+pub use unset::emptied;

@@ -16,6 +16,7 @@ use dunlin_compose::Project;
 use dunlin_state::model::both_write;
 use dunlin_state::model::{PortSpec, ServiceKey, ServiceSpec, VolumeMount};
 
+pub(crate) use self::entrances::contested_routes;
 pub use self::entrances::{hidden_routes, offer_entrances, release_entrances, taken_entrances};
 
 /// Deployed services that the Compose file no longer contains.

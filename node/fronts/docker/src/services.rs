@@ -15,7 +15,9 @@ use dunlin_deploy::PROJECT_LABEL;
 use dunlin_images::operations::look_up_all;
 use dunlin_services::{rollouts, services, update};
 use dunlin_state::desired::Command;
-use dunlin_state::model::{ImageRef, ItemKind, Mode, RegistryLogin, ServiceKey};
+use dunlin_state::model::{
+    DockerRecord, ImageRef, ItemKind, Mode, RegistryLogin, RiskKind, ServiceKey,
+};
 use dunlin_swarm::{
     Change, Cluster, Found, Json, Listed, Outlook, Plan, id_of, insert_defaults, invalid,
 };
@@ -157,6 +159,7 @@ async fn write(
     if first.resolves {
         found.image = resolve(exchange, &first).await?;
     }
+    let named = named_risks(cluster, &first.key, &sent);
     let writing = async move {
         let _turn = front.writing.lock().await;
         let mut plan = front.look(&caller).await?.plan(&change, &sent, &found)?;
@@ -172,6 +175,7 @@ async fn write(
         };
         let plan = front.services.engine.ask(marked).await?;
         let is_rollback = matches!(change, Change::Update { rollback: true, .. });
+        let caller = caller.accepting(&named, false);
         let deployed = update::write(&front.services, &caller, plan.request, is_rollback).await;
         let deployed = deployed.map_err(|failure| with_way_out(failure, &plan.key, is_rollback))?;
         let mut warnings = plan.warnings;
@@ -184,6 +188,30 @@ async fn write(
         .tasks
         .finish(Box::pin(writing))
         .await
+}
+
+/// The risks that `docker service update` accepts by naming its change, as with `--publish-rm` or `--env-add`. It sends
+/// back the specification that it has read, with the runtime that `docker stack deploy` never names.
+fn named_risks(cluster: &Cluster, key: &ServiceKey, sent: &Value) -> String {
+    let is_of_file = sent["Labels"][DockerRecord::STACK].is_string()
+        && sent["TaskTemplate"]["Runtime"].text().is_empty();
+    let Some(known) = cluster.desired.services.get(key).filter(|_| !is_of_file) else {
+        return String::new();
+    };
+    let kinds = [
+        RiskKind::ClosedRoute,
+        RiskKind::ChangedPassword,
+        RiskKind::FewerCopies,
+        RiskKind::Unenforced,
+    ];
+    let mounts = known.spec.volumes.iter();
+    let folders = mounts.filter(|mount| mount.kind().is_bind());
+    let risks: Vec<String> = folders
+        .map(|folder| RiskKind::OtherData.about(&folder.source))
+        .chain([RiskKind::OpenRoute.about(key.name())])
+        .chain(kinds.map(|kind| kind.name().to_owned()))
+        .collect();
+    risks.join(",")
 }
 
 /// Docker's API cannot name rules, so a service that is created again gets those that it had. Returns a warning.
@@ -249,7 +277,7 @@ fn with_way_out(Failure(body): Failure, key: &ServiceKey, is_rollback: bool) -> 
                 .as_deref()
                 .filter(|_| body.code == ErrorCode::SharedData);
             let fix = fix
-                .or(dunlin_base::handle::risks::fix_of(&body))
+                .or(body.fix())
                 .unwrap_or("deploy the earlier file again");
             format!("{fix}; or, if you mean the change, give the service the label {label}")
         }

@@ -284,7 +284,7 @@ impl Trial<'_> {
                 format!(
                     "{name}: {}; {}, or add the label dunlin.accept={}",
                     risk.message,
-                    risk.fix.as_deref().unwrap_or_default(),
+                    risk.fix,
                     risk.name()
                 )
             }));

@@ -1,5 +1,7 @@
 //! API errors, with codes for programs and messages for people.
 
+mod risks;
+
 use std::fmt;
 
 use serde::{Deserialize, Serialize};

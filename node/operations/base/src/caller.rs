@@ -10,10 +10,10 @@ use bytes::Bytes;
 use dunlin_api::routes::Segments as _;
 use dunlin_api::{ErrorBody, ErrorCode, Operation, Right};
 use dunlin_state::desired::{Bounds, Desired, Permit, Rejection, is_own_namespace};
-use dunlin_state::desired::{Command, GrantKind, RolloutChange, Settings, TrustCommand};
-use dunlin_state::model::Consent;
+use dunlin_state::desired::{Command, GrantKind, Removal, RolloutChange, Settings, TrustCommand};
 use dunlin_state::model::Verb;
 use dunlin_state::model::names_namespace;
+use dunlin_state::model::{Consent, RiskKind};
 use dunlin_state::model::{EntryValue, GitRecord, ServiceKey, ServiceSpec};
 use dunlin_trust::{Namespaces, PublicKey, Role};
 use futures::stream::BoxStream;
@@ -35,6 +35,8 @@ pub struct Caller {
     pub(crate) is_admitted: bool,
     /// Whether its deploys restore an earlier version.
     pub(crate) is_going_back: bool,
+    /// The operation to which its removals belong. Without one, each change is an operation of its own.
+    removal: Option<std::sync::Arc<Removal>>,
     /// The risks that the caller accepts with this request.
     pub consent: Consent,
 }
@@ -55,6 +57,14 @@ enum Rights {
     /// It may write the records of git repositories, which operators of single namespaces must not write themselves.
     GitRecords,
     None(String),
+}
+
+/// A removal with an id of its own.
+pub fn new_removal() -> Removal {
+    Removal {
+        id: getrandom::u64().unwrap_or_else(|_unavailable| crate::clock::wall_millis()),
+        ..Removal::default()
+    }
 }
 
 impl Caller {
@@ -114,6 +124,7 @@ impl Caller {
             plugins: Vec::new(),
             is_admitted: false,
             is_going_back: false,
+            removal: None,
             consent: Consent::default(),
         }
     }
@@ -131,14 +142,51 @@ impl Caller {
         }
     }
 
+    /// For a request that names its change, which is consent to these risks.
+    #[must_use]
+    pub fn accepting_kinds(&self, kinds: &[RiskKind]) -> Self {
+        Self {
+            consent: self.consent.clone().and_kinds(kinds),
+            ..self.clone()
+        }
+    }
+
+    /// For an automatic rollback, and for other steps that take back what has failed: no person could answer them.
+    #[must_use]
+    pub fn needing_no_consent(self) -> Self {
+        self.accepting_kinds(&RiskKind::ALL)
+    }
+
     /// A rollback makes no backup. That would hold what the undone update has written, and pass for the one from before it.
     /// The size of the cluster's state does not limit it either, nor a recovery.
     #[must_use]
     pub fn going_back(self) -> Self {
         Self {
             is_going_back: true,
+            consent: self.consent.and_kinds(&dunlin_core::risks::OF_ROLLBACKS),
             ..self
         }
+    }
+
+    /// One rollback brings back all that this caller removes.
+    #[must_use]
+    pub fn removing(&self, removal: Removal) -> Self {
+        Self {
+            removal: Some(removal.into()),
+            ..self.clone()
+        }
+    }
+
+    /// The command that records what these commands remove.
+    pub(crate) fn record_of(&self, commands: &[Command]) -> Option<Command> {
+        let removes = |command: &Command| {
+            matches!(command, Command::Remove { .. } | Command::RemoveItem { .. })
+        };
+        let removal = || self.removal.as_deref().cloned().unwrap_or_else(new_removal);
+        commands
+            .iter()
+            .any(removes)
+            .then(|| Command::PartOf(removal()))
     }
 
     pub fn certified(key: PublicKey, role: Role) -> Self {
@@ -426,9 +474,10 @@ impl Caller {
             | Command::SetLabels { .. }
             | Command::SetWindows { .. }
             | Command::SetRebalancing(_) => self.to(Verb::Nodes).check(Right::Everywhere, None),
-            Command::SetQuota { .. } | Command::Trust(_) | Command::Restores => {
-                self.check(Right::Admin, None)
-            }
+            Command::SetQuota { .. }
+            | Command::Trust(_)
+            | Command::Restores
+            | Command::PartOf(_) => self.check(Right::Admin, None),
         }
     }
 

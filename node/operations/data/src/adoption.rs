@@ -136,14 +136,15 @@ pub async fn plan(
     });
     let mut all = Vec::new();
     for (choice, wanted) in chosen.await? {
-        let (adoptions, risks) = choice.map_err(|why| failed(&why))?;
-        found.add(risks, &wanted.spec, &caller.consent);
+        let choice = choice.map_err(|why| failed(&why))?;
+        found.add(choice.risks, &wanted.spec, &caller.consent);
+        found.notes.extend(choice.note);
         // Services that share a volume share its first copy.
         if all
             .iter()
             .all(|known: &Adoption| known.volume != wanted.volume)
         {
-            all.extend(adoptions);
+            all.extend(choice.adoptions);
         }
     }
     Ok(all)

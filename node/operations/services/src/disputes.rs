@@ -8,7 +8,7 @@ use dunlin_base::handle::Assumed;
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::{Command, Item, Items, NewItem};
-use dunlin_state::model::{ItemKey, ItemKind, ProjectFiles};
+use dunlin_state::model::{ItemKey, ItemKind, ProjectFiles, RiskKind};
 
 use crate::{Services, items};
 
@@ -33,6 +33,7 @@ async fn put_in_force(
         secret: Some((secret.clone(), known.basis(secret))),
         ..Assumed::default()
     };
+    let caller = &caller.accepting_kinds(&[RiskKind::ChangedPassword]);
     let engine = &context.engine;
     Ok(engine.propose_on(caller, vec![command], assumed).await?)
 }

@@ -13,7 +13,8 @@ use dunlin_core::git;
 use dunlin_deploy::PROJECT_LABEL;
 use dunlin_state::desired::{Command, Item, NewItem, Rejection, items_of, mounted_items};
 use dunlin_state::model::{
-    ItemKey, ItemKind, Keys, MAX_LARGE_ITEM_BYTES, NodeId, ProjectFiles, ProjectKey, ServiceKey,
+    ItemKey, ItemKind, Keys, MAX_LARGE_ITEM_BYTES, NodeId, ProjectFiles, ProjectKey, RiskKind,
+    ServiceKey,
 };
 use tokio::time::{Instant, sleep};
 
@@ -212,10 +213,7 @@ async fn put(
             .ask(move |engine| engine.desired().items.secrets.get(&asked).cloned());
         if let Some(known) = known.await?.filter(|known| known.stored != new.stored) {
             let labels = labels.get_or_insert_with(|| known.labels.clone());
-            labels.insert(
-                dunlin_state::model::RiskKind::ROTATED_LABEL.to_owned(),
-                "true".to_owned(),
-            );
+            labels.insert(RiskKind::ROTATED_LABEL.to_owned(), "true".to_owned());
         }
     }
     let command = Command::PutItem {
@@ -227,6 +225,7 @@ async fn put(
             ..new
         },
     };
+    let caller = caller.accepting_kinds(&[RiskKind::ChangedPassword]);
     let mut report = context.change_with_notes(&caller, vec![command]).await?;
     report.notes.extend(warning.filter(|_| report.changed));
     Ok(report)

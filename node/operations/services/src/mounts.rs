@@ -187,8 +187,7 @@ pub(crate) async fn check_rollback(
         match paths::foresee_rollback(&context.data, caller, volume, present, wanted).await? {
             Some(FolderRollback::Impossible) => {
                 let text = format!("{path} would keep its present files, because its node lacks those of the earlier version");
-                let risk = Risk::warning(RiskKind::OtherData, path, text)
-                    .needing_consent("run `dunlin deploy` in a checkout of that version");
+                let risk = Risk::new(RiskKind::OtherData, path, text, "run `dunlin deploy` in a checkout of that version");
                 found.add([risk], earlier, &caller.consent);
             }
             Some(FolderRollback::Leaves(files)) => notes.extend(files.iter().map(|file| {

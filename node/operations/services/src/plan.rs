@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use dunlin_api::{
-    DeployPlan, NodeVerdict, OustedReplica, PlannedChange, PlannedService, PlannedSlot,
+    DeployPlan, ErrorBody, NodeVerdict, OustedReplica, PlannedChange, PlannedService, PlannedSlot,
     PlannedStep, PlannedVolume, Verdict, op,
 };
 use dunlin_base::handle::Unanswered;
@@ -60,7 +60,7 @@ pub(crate) async fn ask_with(
     let (mut found, adoptions) = changes::assess(context, &caller, commands, orphans).await?;
     found.refused.extend(further.iter().cloned());
     let refused = std::mem::take(&mut found.refused);
-    plan.question = (!refused.is_empty()).then(|| risks::refusal(&refused));
+    plan.question = (!refused.is_empty()).then(|| ErrorBody::of_risks(&refused));
     plan.notes.extend(risks::notes(&found)?);
     plan.notes.extend(adoptions.iter().map(ToString::to_string));
     Ok(plan)

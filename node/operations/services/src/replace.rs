@@ -16,7 +16,7 @@ use dunlin_base::{Answer, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_data::operations::backups;
 use dunlin_state::desired::{Command, RemovedService, RolloutChange};
-use dunlin_state::model::{ServiceKey, VolumeId, both_write};
+use dunlin_state::model::{RiskKind, ServiceKey, VolumeId, both_write};
 use tokio::time::Instant;
 
 pub(crate) use self::steps::Replacement;
@@ -104,6 +104,8 @@ async fn attempt(
     wait_for_removed_writers(context, request).await?;
 
     let warnings = prepare_data(context, caller, request, &commands).await?;
+    // The whole deploy has passed. In one of its parts, a port may end that a later part serves.
+    let caller = &caller.accepting_kinds(&[RiskKind::ClosedRoute]);
     let (changed, rest) = match Replacement::plan(context, caller, request, units).await? {
         Some(mut work) => (
             work.write(context, caller, &mut entry).await?,

@@ -7,7 +7,6 @@ use dunlin_api::{
     ReplicaList, ServiceDetail, ServiceList, op,
 };
 use dunlin_base::clock::wall_millis;
-use dunlin_base::handle::risks;
 use dunlin_base::{Answer, Call, Failure, enforcement, nodes, views};
 use dunlin_core::hosts::loose_rules;
 use dunlin_core::risks::Assessment;
@@ -69,8 +68,8 @@ pub async fn scale(context: &Services, call: Call<op::Scale>) -> Answer<ChangeRe
     let mut found = Assessment::default();
     adoption::plan(context, &caller, vec![command.clone()], &mut found).await?;
     if !found.refused.is_empty() {
-        let refusal = risks::refusal(&found.refused);
-        let fix = risks::fix_of(&refusal).unwrap_or_default();
+        let refusal = ErrorBody::of_risks(&found.refused);
+        let fix = refusal.fix().unwrap_or_default();
         let hint = format!("{fix}; or give the service the label dunlin.accept=other-data");
         return Err(Failure(
             ErrorBody::new(refusal.code, refusal.message).with_hint(hint),

@@ -10,11 +10,12 @@ use dunlin_api::{
 use dunlin_base::handle::Unanswered;
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
+use dunlin_core::risks::OF_ROLLBACKS;
 use dunlin_deploy::{builds, pin};
 use dunlin_images::operations::look_up_all;
 
 use dunlin_state::desired::{Command, RolloutChange, Service};
-use dunlin_state::model::{ImageRef, RuntimeKind, ServiceKey, ServiceSpec};
+use dunlin_state::model::{ImageRef, RiskKind, RuntimeKind, ServiceKey, ServiceSpec};
 
 use crate::projects::configs::Restoration;
 use crate::replace::ReplaceRequest;
@@ -25,6 +26,32 @@ use crate::{Services, changes, mounts, replace, reruns, rollouts};
 const ATTEMPTS: usize = 3;
 
 pub async fn update(context: &Services, call: Call<op::Update>) -> Answer<DeployReport> {
+    change(context, call, false).await
+}
+
+/// Returns a service to one of its earlier revisions.
+pub(crate) async fn return_to(
+    context: &Services,
+    caller: &Caller,
+    key: ServiceKey,
+    revision: &str,
+    keeps_passwords: bool,
+) -> Answer<DeployReport> {
+    let request = UpdateRequest {
+        services: vec![key],
+        change: ServiceChange::Revision(revision.to_owned()),
+        share_data: false,
+        accept: String::new(),
+    };
+    let call = Call::new(caller.clone(), (), dunlin_api::Empty {}, request)?;
+    change(context, call, keeps_passwords).await
+}
+
+async fn change(
+    context: &Services,
+    call: Call<op::Update>,
+    keeps_passwords: bool,
+) -> Answer<DeployReport> {
     for service in &call.body.services {
         call.caller.may_write(service.namespace())?;
     }
@@ -46,12 +73,12 @@ pub async fn update(context: &Services, call: Call<op::Update>) -> Answer<Deploy
         });
     }
     for _ in 1..ATTEMPTS {
-        match attempt(context, &call.caller, &call.body).await {
+        match attempt(context, &call.caller, &call.body, keeps_passwords).await {
             Err(Failure(body)) if body.code == ErrorCode::Conflict => {}
             ended => return ended,
         }
     }
-    attempt(context, &call.caller, &call.body).await
+    attempt(context, &call.caller, &call.body, keeps_passwords).await
 }
 
 /// An instance has no specification of its own that a deploy could change.
@@ -82,7 +109,7 @@ async fn restart_instances(
     changed(context, &request.services).await
 }
 
-async fn changed(context: &Services, keys: &[ServiceKey]) -> Answer<DeployReport> {
+pub(crate) async fn changed(context: &Services, keys: &[ServiceKey]) -> Answer<DeployReport> {
     let mut services = Vec::new();
     for key in keys {
         services.push(DeployedService {
@@ -101,6 +128,7 @@ async fn attempt(
     context: &Services,
     caller: &Caller,
     request: &UpdateRequest,
+    keeps_passwords: bool,
 ) -> Answer<DeployReport> {
     let mut deploy = DeployRequest {
         share_data: request.share_data,
@@ -121,6 +149,9 @@ async fn attempt(
         }
         let mut spec = ServiceSpec::clone(&before);
         notes.extend(derive(context, key, &mut spec, &request.change).await?);
+        if keeps_passwords {
+            dunlin_state::model::passwords::keep(&mut spec, &before);
+        }
         deploy = deploy.replacing(key.clone(), revision, spec);
         if let Some(last) = deploy.services.last_mut()
             && rollout.canary.is_some()
@@ -179,6 +210,8 @@ async fn write_exactly(
     deploy: DeployRequest,
     is_rollback: bool,
 ) -> Answer<DeployReport> {
+    let own: &[RiskKind] = if is_rollback { &OF_ROLLBACKS } else { &[] };
+    let caller = &caller.accepting_kinds(own);
     let mut units = changes::units(&deploy, caller)?;
     let (mut restoration, mut folders) = (Restoration::default(), Vec::new());
     let accepting = caller.accepting(&deploy.accept, false);
@@ -290,19 +323,8 @@ async fn derive(
                 .map(|reason| format!("warning: cannot check {image} in its registry: {reason}")))
         }
         ServiceChange::Revision(revision) => {
-            let asked = key.clone();
-            let list = context
-                .engine
-                .ask(move |engine| rollouts::trace(engine.history(&asked), None))
-                .await?;
-            let earlier = list.into_iter().find(|entry| entry.revision == *revision);
-            let earlier = earlier.ok_or_else(|| {
-                refused(
-                    "this revision is not kept any more".to_owned(),
-                    format!("`dunlin diff {key} --list` shows those that are"),
-                )
-            })?;
-            let present = std::mem::replace(spec, earlier.spec);
+            let earlier = rollouts::revision(context, key, revision).await?;
+            let present = std::mem::replace(spec, ServiceSpec::clone(&earlier.spec));
             spec.prepare_rollback(&present);
             Ok(None)
         }

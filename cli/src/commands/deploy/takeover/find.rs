@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_compose::{Project, ProjectService};
 use dunlin_state::model::{
-    Mode, MountKind, NodeId, ServiceKey, Slot, SlotId, VolumeId, VolumeMount,
+    HealthCheck, HealthTest, Mode, MountKind, NodeId, Risk, ServiceKey, ServiceSpec, Slot, SlotId,
+    VolumeId, VolumeMount,
 };
 use serde::Deserialize;
 
@@ -27,6 +28,8 @@ pub(super) struct Found {
     pub(super) others: Vec<String>,
     /// The `container_name` of each service that has one.
     pub(super) names: BTreeSet<String>,
+    /// The values of the containers that the project would empty, and the passwords that it would change.
+    pub(super) risks: BTreeSet<Risk>,
 }
 
 /// A volume of the engine or a folder of this host, and the volume of the cluster that gets its data.
@@ -51,7 +54,8 @@ pub(super) struct Container {
     pub(super) volumes: BTreeMap<String, String>,
     /// Paths of this host by mount path.
     pub(super) folders: BTreeMap<String, String>,
-    pub(super) environment: BTreeMap<String, String>,
+    /// Its variables, command, health check and labels.
+    pub(super) program: ServiceSpec,
 }
 
 impl Container {
@@ -211,6 +215,49 @@ struct State {
 struct Config {
     labels: Option<BTreeMap<String, String>>,
     env: Option<Vec<String>>,
+    cmd: Option<Vec<String>>,
+    entrypoint: Option<Arguments>,
+    healthcheck: Option<Healthcheck>,
+}
+
+/// Podman 4 gives an entrypoint as one text.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Arguments {
+    List(Vec<String>),
+    Line(String),
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Healthcheck {
+    test: Option<Vec<String>>,
+}
+
+impl Config {
+    fn into_program(self) -> ServiceSpec {
+        let variables = self.env.iter().flatten();
+        let variables = variables.filter_map(|pair| pair.split_once('='));
+        let test = self.healthcheck.and_then(|check| check.test);
+        ServiceSpec {
+            environment: variables
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .collect(),
+            command: self.cmd.unwrap_or_default(),
+            entrypoint: match self.entrypoint {
+                Some(Arguments::List(words)) => words,
+                Some(Arguments::Line(line)) => vec![line],
+                None => Vec::new(),
+            },
+            labels: self.labels.unwrap_or_default(),
+            health: test.map(|words| HealthCheck {
+                // The first word is `CMD` or `CMD-SHELL`.
+                test: HealthTest::Exec(words.into_iter().skip(1).collect()),
+                ..HealthCheck::default()
+            }),
+            ..ServiceSpec::default()
+        }
+    }
 }
 
 #[derive(Deserialize, Default)]
@@ -249,11 +296,10 @@ pub(super) fn containers(text: &str) -> Result<Vec<Container>, Failure> {
     };
     let inspected = inspected.into_iter().filter(|one| !is_ours(one));
     let containers = inspected.map(|one| {
-        let labels = one.config.labels.unwrap_or_default();
+        let program = one.config.into_program();
+        let labels = &program.labels;
         let label = |name: &str| labels.get(&format!("com.docker.compose.{name}")).cloned();
         let policy = one.host_config.restart_policy;
-        let variables = one.config.env.iter().flatten();
-        let variables = variables.filter_map(|pair| pair.split_once('='));
         let mounts = |kind: &str, from: fn(&Mount) -> Option<&String>| {
             let mounts = one.mounts.iter().filter(|mount| mount.r#type == kind);
             let places = mounts.map(|m| Some((place(&m.destination).to_owned(), from(m)?.clone())));
@@ -277,9 +323,7 @@ pub(super) fn containers(text: &str) -> Result<Vec<Container>, Failure> {
             },
             volumes: mounts("volume", |mount| mount.name.as_ref()),
             folders: mounts("bind", |mount| mount.source.as_ref()),
-            environment: variables
-                .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .collect(),
+            program,
         }
     });
     Ok(containers.collect())

@@ -50,7 +50,7 @@ fn container(service: &str, number: u32, volumes: &[(&str, &str)]) -> Container 
             .map(|(place, name)| ((*place).to_owned(), (*name).to_owned()))
             .collect(),
         folders: BTreeMap::new(),
-        environment: BTreeMap::new(),
+        program: Default::default(),
     }
 }
 

@@ -96,7 +96,12 @@ pub(super) fn risk(
             )),
         }
     })?;
-    Some(Risk::warning(RiskKind::OtherData, wanted.volume.name(), message).needing_consent(fix))
+    Some(Risk::new(
+        RiskKind::OtherData,
+        wanted.volume.name(),
+        message,
+        fix,
+    ))
 }
 
 #[cfg(test)]

@@ -50,6 +50,7 @@ pub(crate) fn without(
         outside: &outside,
         into: known,
         unset: Vec::new(),
+        marked: None,
     };
     let names_one = |text: &str| hidden.keys().any(|name| text.contains(name));
     loop {

@@ -156,6 +156,15 @@ fn text(at: &Pair, text: String) -> Rc<Node> {
     Rc::new(Node::new(at.at, Value::Text(text)))
 }
 
+fn assignment(pair: &Pair) -> Rc<Node> {
+    let key = &pair.key;
+    let text = format!("{key}={}", canonical(&pair.value));
+    let mut node = Node::new(pair.at, Value::Text(text));
+    let marked = pair.value.marked.as_ref();
+    node.marked = marked.map(|value| format!("{key}={value}").into());
+    Rc::new(node)
+}
+
 /// Assignments as a list of `KEY=VALUE`, and a string as a list of one.
 fn listed(node: &Rc<Node>) -> Rc<Node> {
     let items = match &node.value {
@@ -163,8 +172,8 @@ fn listed(node: &Rc<Node>) -> Rc<Node> {
             .iter()
             .flat_map(|pair| {
                 let key = &pair.key;
-                let values = match &pair.value.value {
-                    Value::Text(_) => vec![canonical(&pair.value).into_owned()],
+                let values: Vec<String> = match &pair.value.value {
+                    Value::Text(_) => return vec![assignment(pair)],
                     Value::List(items) => items.iter().map(|i| canonical(i).into_owned()).collect(),
                     Value::Null | Value::Faulty | Value::Map(_) => {
                         return vec![text(pair, key.to_string())];

@@ -232,6 +232,9 @@ impl Loader<'_, '_> {
         let null =
             plain && !is_text && matches!(text.as_str(), "" | "~" | "null" | "Null" | "NULL");
         let plain = plain && !is_text && !text.contains('$');
+        let marked = (!self.budget.is_literal)
+            .then(|| crate::interpolate::marked(&text, &[self.variables]))
+            .flatten();
         let value = if null {
             Value::Null
         } else {
@@ -240,6 +243,7 @@ impl Loader<'_, '_> {
         };
         let node = Node {
             plain,
+            marked: marked.map(String::into_boxed_str),
             tag: merge_tag,
             ..Node::new(at, value)
         };

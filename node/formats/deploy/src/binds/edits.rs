@@ -338,7 +338,8 @@ impl Planner<'_> {
         let message = format!(
             "the deploy would replace {conflicts} in {path}, where the node has content of its own, and keep that aside"
         );
-        let risk = Risk::warning(RiskKind::OtherData, path, message);
+        let fix = "to keep the node's change, deploy in the project's home on that node, or fetch the files with `dunlin cp` and deploy them unchanged";
+        let risk = Risk::new(RiskKind::OtherData, path, message, fix);
         let needs_consent = !found.conflicts.is_empty() || changes_files && present.is_empty();
         if !mounted.is_guarded
             && needs_consent
@@ -350,9 +351,7 @@ impl Planner<'_> {
             return None;
         }
         if !found.conflicts.is_empty() {
-            self.edits.risks.push(
-                risk.needing_consent("to keep the node's change, deploy in the project's home on that node, or fetch the files with `dunlin cp` and deploy them unchanged"),
-            );
+            self.edits.risks.push(risk);
         }
         if !found.staying.is_empty() && (changes_files || !mounted.is_of_jobs) {
             self.notes.push(format!(

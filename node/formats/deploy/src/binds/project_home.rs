@@ -295,7 +295,7 @@ pub(super) fn overlooked(project: &Project, facts: &Facts, snapshot: &Snapshot) 
         } else {
             format!("to use that data, export it and run `dunlin volume rm {old}`; then deploy, stop the project, and import it with `dunlin volume import --force {old}`")
         };
-        Some(Risk::warning(RiskKind::OtherData, &whole.path, message).needing_consent(fix))
+        Some(Risk::new(RiskKind::OtherData, &whole.path, message, fix))
     });
     risks.collect()
 }

@@ -6,7 +6,9 @@
 
 use std::cmp::Reverse;
 
-use dunlin_state::model::{HttpRoute, ServiceKey, ServiceSpec};
+use dunlin_api::Snapshot;
+use dunlin_compose::Project;
+use dunlin_state::model::{Consent, HttpRoute, Risk, RiskKind, ServiceKey, ServiceSpec};
 
 /// The routes and aliases that a service of the file takes from an orphan, as the user reads them.
 pub fn taken_entrances(orphan: &ServiceSpec, successor: &ServiceSpec) -> Vec<String> {
@@ -79,11 +81,30 @@ impl Claim<'_> {
     }
 }
 
-/// Warns of each route that gets no request because another service has it, if one of the two is among `deployed`.
-pub fn hidden_routes<'a>(
+/// A route that gets no request because another service has it.
+#[derive(PartialEq, Eq)]
+struct HiddenRoute<'a> {
+    loser: &'a ServiceKey,
+    winner: &'a ServiceKey,
+    route: String,
+}
+
+impl HiddenRoute<'_> {
+    const FIX: &'static str = "change or remove one of the two";
+
+    fn message(&self) -> String {
+        format!(
+            "'{}' gets no request for {}, since '{}' has that route too",
+            self.loser.name(),
+            self.route,
+            self.winner.name()
+        )
+    }
+}
+
+fn hidden<'a>(
     services: impl Iterator<Item = (&'a ServiceKey, &'a ServiceSpec)>,
-    deployed: &[ServiceKey],
-) -> Vec<String> {
+) -> Vec<HiddenRoute<'a>> {
     let lasting = services.filter(|(_, spec)| spec.job.is_none());
     let claims = lasting.flat_map(|(service, spec)| {
         let routes = spec.traffic.http.iter();
@@ -97,23 +118,46 @@ pub fn hidden_routes<'a>(
             claim.service,
         )
     });
-    let mut warnings = Vec::new();
+    let mut all = Vec::new();
     for of_host in claims.chunk_by(|one, other| one.route.host == other.route.host) {
         for loser in of_host {
-            if let Some(winner) = of_host.iter().find(|claim| claim.hides(loser))
-                && (deployed.contains(loser.service) || deployed.contains(winner.service))
-            {
-                warnings.push(format!(
-                    "warning: '{}' gets no request for {}, since '{}' has that route too; change or remove one of the two",
-                    loser.service.name(),
-                    shown(loser.route),
-                    winner.service.name()
-                ));
-            }
+            let winner = of_host.iter().find(|claim| claim.hides(loser));
+            all.extend(winner.map(|winner| HiddenRoute {
+                loser: loser.service,
+                winner: winner.service,
+                route: shown(loser.route),
+            }));
         }
     }
-    warnings.dedup();
-    warnings
+    all.dedup();
+    all
+}
+
+/// Warns of each route that gets no request because another service has it, if one of the two is among `deployed`.
+pub fn hidden_routes<'a>(
+    services: impl Iterator<Item = (&'a ServiceKey, &'a ServiceSpec)>,
+    deployed: &[ServiceKey],
+) -> Vec<String> {
+    let all = hidden(services).into_iter();
+    all.filter(|one| deployed.contains(one.loser) || deployed.contains(one.winner))
+        .map(|one| format!("warning: {}; {}", one.message(), HiddenRoute::FIX))
+        .collect()
+}
+
+/// The routes that two services of the file claim, unless the cluster has them so already.
+pub(crate) fn contested_routes(project: &Project, snapshot: &Snapshot) -> Vec<Risk> {
+    let known = snapshot.services.iter();
+    let known = hidden(known.map(|one| (&one.service, &one.spec)));
+    let services = || project.services.iter();
+    let mut all = hidden(services().map(|one| (&one.key, &one.spec)));
+    all.retain(|one| !known.contains(one));
+    let risks = all.iter().filter_map(|one| {
+        let loser = services().find(|own| own.key == *one.loser)?;
+        let name = one.loser.name();
+        let risk = Risk::new(RiskKind::ClosedRoute, name, one.message(), HiddenRoute::FIX);
+        (!Consent::default().and_labels(&loser.spec).allows(&risk)).then_some(risk)
+    });
+    risks.collect()
 }
 
 #[cfg(test)]

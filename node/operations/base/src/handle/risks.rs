@@ -1,11 +1,9 @@
 //! Asks the engine for the [risks](dunlin_core::risks) of a change, and words its answer for all fronts.
 
-use std::collections::BTreeSet;
-
-use dunlin_api::{AnswerChoice, ErrorBody, ErrorCode};
+use dunlin_api::ErrorBody;
 use dunlin_core::risks::{self, Assessment, Checked};
 use dunlin_state::desired::Command;
-use dunlin_state::model::{Consent, Risk, RiskKind};
+use dunlin_state::model::{Consent, RiskKind};
 
 use super::{EngineHandle, Unanswered};
 use crate::Caller;
@@ -62,70 +60,17 @@ impl EngineHandle {
         let checked = self
             .ask(move |engine| risks::check(engine, commands, &consent))
             .await??;
-        checked.map_err(|refused| Unanswered::NotAdmitted(refusal(&refused)))
+        checked.map_err(|refused| Unanswered::NotAdmitted(ErrorBody::of_risks(&refused)))
     }
 }
 
 pub fn notes(found: &Assessment) -> Result<Vec<String>, Unanswered> {
     if !found.refused.is_empty() {
-        return Err(Unanswered::NotAdmitted(refusal(&found.refused)));
+        return Err(Unanswered::NotAdmitted(ErrorBody::of_risks(&found.refused)));
     }
     // The user has just said that the replicas may share their data.
-    let warnings = found
-        .warnings
-        .iter()
-        .filter(|risk| risk.kind != RiskKind::SharedData);
-    Ok(warnings
-        .map(|risk| format!("warning: {}", risk.message))
-        .collect())
-}
-
-const OR_ACCEPT: &str = ", or give `--accept ";
-
-/// The hint of a [`refusal`], for a caller that has no flag `--accept`.
-pub fn fix_of(refusal: &ErrorBody) -> Option<&str> {
-    Some(refusal.hint.as_ref()?.rsplit_once(OR_ACCEPT)?.0)
-}
-
-/// Its choice accepts exactly these risks.
-pub fn refusal(risks: &BTreeSet<Risk>) -> ErrorBody {
-    let list = |part: fn(&Risk) -> Option<String>, between| {
-        let mut parts = Vec::from_iter(risks.iter().filter_map(part));
-        parts.dedup();
-        parts.join(between)
-    };
-    let (message, fix) = (
-        list(|risk| Some(risk.message.clone()), "; "),
-        list(|risk| risk.fix.clone(), "; "),
-    );
-    let choice = |parameter: &str, value, meaning: &str| AnswerChoice {
-        parameter: parameter.to_owned(),
-        value,
-        meaning: meaning.to_owned(),
-    };
-    if risks.iter().all(|risk| risk.kind == RiskKind::SharedData) {
-        let choices = vec![choice(
-            "yes",
-            "true".to_owned(),
-            "lets the replicas write to the same volume",
-        )];
-        return ErrorBody {
-            choices,
-            ..ErrorBody::new(ErrorCode::SharedData, message).with_hint(fix)
-        };
-    }
-    let kinds = list(|risk| Some(risk.kind.name().to_owned()), ",");
-    let choices = vec![choice(
-        Consent::PARAMETER,
-        list(|risk| Some(risk.name()), ","),
-        "makes the change anyway",
-    )];
-    let refusal = ErrorBody::new(
-        ErrorCode::Refused,
-        format!("the change needs your consent: {message}"),
-    );
-    ErrorBody {
-        choices,
-        ..refusal.with_hint(format!("{fix}{OR_ACCEPT}{kinds}`"))
-    }
+    let accepted = found.accepted.iter();
+    let accepted = accepted.filter(|risk| risk.kind != RiskKind::SharedData);
+    let messages = accepted.map(|risk| &risk.message).chain(&found.notes);
+    Ok(messages.map(|text| format!("warning: {text}")).collect())
 }

@@ -501,14 +501,21 @@ impl<'a> Attempt<'a> {
             self.chooser(),
         ));
         caller.consent.is_unattended = true;
-        let approved = QUESTIONS
+        let is_approved = |question| source.approves(&self.head, question);
+        let approved: Vec<&str> = QUESTIONS
             .iter()
-            .filter(|(_, question)| source.approves(&self.head, *question));
+            .filter(|(_, question)| is_approved(*question) || is_approved(GitQuestion::Risks))
+            .map(|(risk, _)| risk.name())
+            .collect();
+        if source.preview_of.is_some() {
+            // Neither the data of a preview nor its addresses are worth a question.
+            caller = caller.accepting_kinds(&[RiskKind::ChangedPassword, RiskKind::ClosedRoute]);
+        }
         let query = ProjectQuery {
             project_name: Some(source.project.name.clone()),
             namespace: Some(source.project.namespace.clone()),
             remove_orphans: true,
-            accept: Vec::from_iter(approved.map(|(risk, _)| risk.name())).join(","),
+            accept: approved.join(","),
             secrets: source
                 .approves(&self.head, GitQuestion::Secrets)
                 .then_some(ChangedSecrets::Replace),
@@ -543,20 +550,38 @@ impl<'a> Attempt<'a> {
 const MAX_WATCHED: usize = 100;
 
 /// The approval that accepts each kind of risk.
-const QUESTIONS: [(RiskKind, GitQuestion); 6] = [
+const QUESTIONS: [(RiskKind, GitQuestion); 11] = [
     (RiskKind::RotatedSecret, GitQuestion::Secrets),
     (RiskKind::OtherNetwork, GitQuestion::OtherNetwork),
     (RiskKind::OtherData, GitQuestion::Data),
     (RiskKind::FewerCopies, GitQuestion::Data),
     (RiskKind::OpenRoute, GitQuestion::OpenRoute),
     (RiskKind::SharedData, GitQuestion::SharedData),
+    (RiskKind::Unenforced, GitQuestion::OpenRoute),
+    (RiskKind::ClosedRoute, GitQuestion::Risks),
+    (RiskKind::EmptyVariable, GitQuestion::Risks),
+    (RiskKind::DroppedFile, GitQuestion::Risks),
+    (RiskKind::ChangedPassword, GitQuestion::Risks),
 ];
+
+/// One approval accepts all risks of a refusal.
+fn question_of_risks(risks: &str) -> Option<GitQuestion> {
+    let of_risk = |risk| {
+        let mut all = QUESTIONS.into_iter();
+        all.find_map(|(kind, question)| (RiskKind::of(risk) == Some(kind)).then_some(question))
+    };
+    let mut questions = risks.split(',').filter_map(of_risk);
+    let first = questions.next()?;
+    Some(if questions.all(|other| other == first) {
+        first
+    } else {
+        GitQuestion::Risks
+    })
+}
 
 fn question_of(error: &ErrorBody) -> Option<GitQuestion> {
     match error.risks() {
-        Some(risks) => QUESTIONS
-            .iter()
-            .find_map(|(risk, question)| risks.starts_with(risk.name()).then_some(*question)),
+        Some(risks) => question_of_risks(risks),
         None => error
             .choices
             .iter()

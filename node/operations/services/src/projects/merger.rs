@@ -9,7 +9,7 @@ use std::time::Duration;
 use dunlin_api::ProjectQuery;
 use dunlin_base::{Answer, Caller};
 use dunlin_core::engine::Engine;
-use dunlin_state::model::{NodeId, ProjectFiles, ProjectKey};
+use dunlin_state::model::{NodeId, ProjectFiles, ProjectKey, RiskKind};
 use tokio::time::{Instant, sleep};
 
 use super::planner::{Files, Job};
@@ -46,6 +46,12 @@ async fn merge(context: &Services, project: &ProjectKey) -> Answer<()> {
     let caller = Caller::local(format!("merge on {}", context.name))
         .confined_to(&project.namespace)?
         .guarding_plugins(&trust.settings, false);
+    // Each side has accepted these for its own change, and none of them loses data or admits a client.
+    let caller = caller.accepting_kinds(&[
+        RiskKind::ClosedRoute,
+        RiskKind::ChangedPassword,
+        RiskKind::Unenforced,
+    ]);
     let job = Job {
         files: Files::Merged(project.clone()),
         query: ProjectQuery {

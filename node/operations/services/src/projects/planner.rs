@@ -20,7 +20,7 @@ use dunlin_deploy::{
 };
 use dunlin_kubernetes::{Given, History, Stored};
 use dunlin_state::desired::MAX_ITEMS;
-use dunlin_state::model::{ItemKey, ItemKind, PathOffer, ProjectKey, ServiceKey};
+use dunlin_state::model::{ItemKey, ItemKind, PathOffer, ProjectKey, Risk, ServiceKey};
 use rustix::process::{
     DumpableBehavior, Resource, Rlimit, getrlimit, set_dumpable_behavior, setrlimit,
 };
@@ -112,6 +112,8 @@ pub(super) enum Message {
     Images(String, Vec<ImageQuestion>),
     /// Asks for the texts of a project's stored files.
     Stored(ProjectKey),
+    /// Asks which files a project was deployed with.
+    FileRecord(ProjectKey),
     /// Asks for the hooks that the deploy has run.
     HooksRun,
     /// Asks whether a secret has this value.
@@ -154,6 +156,8 @@ pub(super) struct Outcome {
     pub(super) folders: Vec<String>,
     pub(super) seeds: Vec<Seed>,
     pub(super) edits: Edits,
+    /// All risks that only the files show, also those of `edits`.
+    pub(super) risks: Vec<Risk>,
     pub(super) images: Vec<(ImageQuestion, Option<ImageContent>)>,
 }
 
@@ -176,6 +180,7 @@ impl From<Deployment> for Outcome {
                 .map(|path| path.display().to_string())
                 .collect(),
             seeds: deployment.seeds,
+            risks: [deployment.risks, deployment.edits.risks.clone()].concat(),
             edits: deployment.edits,
             images: Vec::new(),
             is_merge: false,
@@ -233,10 +238,7 @@ fn work() -> Result<Message, Failure> {
         }
         Files::Commit(checkout) => {
             let kept = checkout.read()?;
-            let (adaptation, sent) = (
-                kept.adaptation.clone(),
-                Sent::kept(Editable::new(kept), &query),
-            );
+            let (adaptation, sent) = (kept.adaptation.clone(), Sent::committed(kept, &query));
             let orders = checkout.builds(&sent.read(query.namespace.as_deref())?, &adaptation)?;
             if !orders.is_empty() {
                 return Ok(Message::Unbuilt(orders));
@@ -347,6 +349,9 @@ pub(super) fn gather(
         let snapshot = ask(&Message::Snapshot(project.namespace.clone()))?;
         if !std::mem::replace(&mut knows_hosts, true) {
             ask_about_hosts(&project, facts, &snapshot)?;
+            if let Some(key) = compared_project(&project, &options, facts) {
+                facts.record = ask(&Message::FileRecord(key))?;
+            }
         }
         match decide(&project, &options, facts, &snapshot) {
             Ok(deployment) => {
@@ -374,6 +379,15 @@ pub(super) fn gather(
     }
     let text = "the cluster kept changing while the deploy was planned";
     Err(Failure::new(ErrorCode::Busy, text))
+}
+
+/// The project with whose recorded files those of the deploy are compared, if they are.
+fn compared_project(project: &Project, options: &Options, facts: &Facts) -> Option<ProjectKey> {
+    let is_compared = matches!(options.kind, dunlin_deploy::Kind::Project)
+        && !project.origin.is_manifests
+        && (!facts.is_kept || facts.is_commit);
+    let key = ProjectKey::new(&project.namespace, &project.name).ok();
+    key.filter(|_| is_compared)
 }
 
 fn has_binds(project: &Project) -> bool {
@@ -515,6 +529,7 @@ fn options(sent: &Sent) -> Options {
     Options {
         is_named: query.project_name.is_some(),
         choice: sent.choice(),
+        listing: sent.listing(),
         remove_orphans: query.remove_orphans,
         canary: query.canary.clone(),
         share_data: query.yes,

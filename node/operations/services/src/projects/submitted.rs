@@ -7,7 +7,7 @@ use dunlin_base::{Answer, Failure};
 use dunlin_compose::{Asked, Project, load_from};
 use dunlin_deploy::{NamedFiles, Source, Submission, Undecided};
 use dunlin_kubernetes::{Given, are_manifests, is_workload};
-use dunlin_state::model::{Keys, ProjectFiles, ProjectKey, ServiceKey};
+use dunlin_state::model::{Keys, ProjectFiles, ProjectKey, RiskKind, ServiceKey};
 
 use super::planner::{self, Message, Outcome, broken};
 use super::sent::refused;
@@ -139,14 +139,16 @@ fn read_files(sent: &Submission, named: &NamedFiles, moved: Option<&str>) -> Ans
     project.map_err(|faults| refused(&faults))
 }
 
-/// A user who deletes a NetworkPolicy accepts that workloads lose its rules. Routes, whose risks are named by their
-/// hosts, stay guarded.
+/// A user who deletes objects accepts that their ports and routes end, and that workloads lose a NetworkPolicy's rules.
+/// The logins of routes, whose risks are named by their hosts, stay guarded.
 fn consent<'a>(deleted: &[(String, String)], workloads: impl Iterator<Item = &'a str>) -> String {
     let has_policy = deleted.iter().any(|(kind, _)| kind == "NetworkPolicy");
     let risks = workloads
         .filter(|_| has_policy)
         .map(|name| format!("open-route:{name}"));
-    Vec::from_iter(risks).join(",")
+    let closed = RiskKind::ClosedRoute.name().to_owned();
+    let all: Vec<String> = risks.chain([closed]).collect();
+    all.join(",")
 }
 
 fn mark_deleted(outcome: &mut Outcome, source: &Source) {
@@ -175,7 +177,10 @@ mod tests {
                 ["web", "db"].into_iter(),
             )
         };
-        assert_eq!(of("NetworkPolicy"), "open-route:web,open-route:db");
-        assert_eq!(of("Middleware"), "");
+        assert_eq!(
+            of("NetworkPolicy"),
+            "open-route:web,open-route:db,closed-route"
+        );
+        assert_eq!(of("Middleware"), "closed-route");
     }
 }

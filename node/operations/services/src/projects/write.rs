@@ -8,7 +8,6 @@ use dunlin_base::handle::Unanswered;
 use dunlin_base::handle::risks;
 use dunlin_base::{Caller, Failure};
 use dunlin_deploy::EarlyHooks;
-use dunlin_state::desired::RolloutChange;
 use dunlin_state::desired::{Command, NewItem};
 use dunlin_state::model::{ItemKey, ItemKind, ServiceKey};
 
@@ -40,7 +39,7 @@ pub(super) async fn plan(
         caller,
         units.concat(),
         orphans,
-        &decided.deployment.edits.risks,
+        &decided.deployment.risks,
     )
     .await?;
     let stops = |service: &ServiceKey| {
@@ -100,13 +99,7 @@ pub(super) async fn write(
         .project
         .iter()
         .any(|project| project.basis.is_some());
-    let mut found = dunlin_core::risks::Assessment::default();
-    found.add(
-        deployment.edits.risks.clone(),
-        &Default::default(),
-        &caller.consent,
-    );
-    let mut notes = risks::notes(&found)?;
+    let mut notes = own_risks(context, caller, &decided, &request).await?;
     Box::pin(mounts::send(
         context,
         caller,
@@ -133,6 +126,29 @@ pub(super) async fn write(
     answer.notes.extend(report.notes.into_iter().chain(notes));
     answer.removes_orphans = !request.orphans.is_empty();
     Ok(answer)
+}
+
+/// Returns the warnings for the risks that only the files show. A refusal lists the other risks of the deploy too.
+async fn own_risks(
+    context: &Services,
+    caller: &Caller,
+    decided: &Decided,
+    request: &ReplaceRequest,
+) -> Result<Vec<String>, Failure> {
+    let caller = &caller.accepting(&request.deploy.accept, request.deploy.share_data);
+    let mut found = dunlin_core::risks::Assessment::default();
+    let own = decided.deployment.risks.clone();
+    found.add(own, &Default::default(), &caller.consent);
+    if !found.refused.is_empty() {
+        let commands = units(decided, caller)?.concat();
+        // It checks the caller's bounds, since risks could tell about the data of other namespaces.
+        let plan = plan::ask(context, caller, commands, &request.orphans).await;
+        let others = plan.ok().and_then(|plan| plan.question);
+        if let Some(others) = others.filter(|others| !others.is_accepted(&caller.consent)) {
+            return Err(Failure(others.and_risks(found.refused)));
+        }
+    }
+    Ok(risks::notes(&found)?)
 }
 
 async fn services(
@@ -190,7 +206,10 @@ pub(super) async fn hooks(
             .filter(|_| manner.remove_orphans)
             .cloned(),
     );
-    let plan = plan::ask(context, caller, units(&decided, caller)?.concat(), &orphans).await?;
+    let commands = units(&decided, caller)?.concat();
+    let own = &decided.deployment.risks;
+    let caller = &caller.accepting(&decided.deployment.request.accept, false);
+    let plan = plan::ask_with(context, caller, commands, &orphans, own).await?;
     if let Some(question) = plan
         .question
         .filter(|question| !question.is_accepted(&caller.consent))
@@ -232,20 +251,9 @@ pub(super) fn answer(decided: Decided, services: Vec<DeployedService>) -> Deploy
 /// The commands for each secret, config and service, in their order; fails if the caller lacks the rights.
 fn units(decided: &Decided, caller: &Caller) -> Result<Vec<Vec<Command>>, Failure> {
     let mut services = changes::units(&decided.deployment.request, caller)?;
-    for (unit, one) in services
-        .iter_mut()
-        .zip(&decided.deployment.request.services)
-        .filter(|_| decided.is_unattended)
-    {
-        // The first acts on a service that the commit changes, the second on one that has gone back to what it asks for.
-        unit.extend(
-            [RolloutChange::Unattended, RolloutChange::Withdrawn].map(|change| Command::Rollout {
-                service: one.service.clone(),
-                revision: None,
-                change,
-            }),
-        );
-    }
+    decided
+        .kind
+        .mark(&mut services, &decided.deployment.request);
     for (_, item, _) in &decided.items {
         caller.may_write(item.namespace())?;
     }

@@ -194,11 +194,12 @@ impl Procedure for Replacement {
                 }
             }
             Step::Withdraw => {
-                self.withdraw(context, &caller.clone().going_back()).await?;
+                self.withdraw(context, &caller.clone().going_back().needing_no_consent())
+                    .await?;
                 self.phase = Phase::Undoing;
             }
             Step::StartAgain => {
-                self.start_again(context, &caller.clone().going_back())
+                self.start_again(context, &caller.clone().going_back().needing_no_consent())
                     .await?;
                 self.phase = Phase::Done;
             }
@@ -427,7 +428,9 @@ impl Replacement {
         request.services = present(context, request.services).await?;
         match request.services.is_empty() {
             true => Ok(None),
-            false => Teardown::plan(context, caller, request).await.map(Some),
+            false => Ok(Some(
+                Teardown::plan(context, caller, request).await?.of_deploy(),
+            )),
         }
     }
 
@@ -495,9 +498,21 @@ impl Replacement {
         }
         // Until then the successors may be withdrawn, and the old services need their routes.
         if is_over && self.release(context, caller, is_late).await? {
+            self.keep_orphans_after_rollback(context).await?;
             self.phase = Phase::Removing;
         } else {
             sleep(2 * POLL).await;
+        }
+        Ok(())
+    }
+
+    async fn keep_orphans_after_rollback(&mut self, context: &Services) -> Answer<()> {
+        let deployed = self.deployed.clone();
+        let has_gone_back = move |engine: &Engine| renames::has_gone_back(engine, &deployed);
+        if context.engine.ask(has_gone_back).await? && self.removal.take().is_some() {
+            let orphans = names(&self.orphans.services);
+            let note = format!("not removed, since the deploy was rolled back: {orphans}");
+            self.live.notes.push(note);
         }
         Ok(())
     }
@@ -518,7 +533,7 @@ impl Replacement {
             .ask(move |engine| entrances::judge(engine, all));
         let judged = judged.await?;
         // An orphan that keeps some routes has not lost the protection of the others.
-        let caller = &caller.accepting(RiskKind::OpenRoute.name(), false);
+        let caller = &caller.accepting_kinds(&[RiskKind::OpenRoute, RiskKind::ClosedRoute]);
         match changes::write(context, caller, &judged.releases, judged.assumed).await {
             Err(Failure(error)) if error.cause == Some(Cause::Outdated) => return Ok(false),
             written => written?,
@@ -547,6 +562,10 @@ impl Replacement {
                 .into_iter()
                 .map(|service| vec![Command::Remove { service }]),
         );
+        let caller = &caller.removing(dunlin_state::desired::Removal {
+            is_of_deploy: true,
+            ..dunlin_base::new_removal()
+        });
         changes::write(context, caller, &removals, Assumed::default())
             .await
             .map(drop)

@@ -81,8 +81,8 @@ impl Planner<'_> {
             listed(&files)
         );
         if mounted.is_guarded {
-            let risk = Risk::warning(RiskKind::UnsentEdit, &whole.path, message);
-            self.edits.risks.push(risk.needing_consent(fix));
+            let risk = Risk::new(RiskKind::UnsentEdit, &whole.path, message, fix);
+            self.edits.risks.push(risk);
         } else {
             self.notes.push(format!("warning: {message}; {fix}"));
         }

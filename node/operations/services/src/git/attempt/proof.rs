@@ -208,7 +208,7 @@ impl Attempt<'_> {
             interruption = self.interruption() => End::Interrupted(interruption),
             end = self.watch(&written) => end?,
         };
-        let (phase, mut text, goes_back) = match end {
+        let (phase, text) = match end {
             End::Proven => {
                 state.on_trial.clear();
                 state.runs[0].phase = GitPhase::Deployed;
@@ -217,48 +217,26 @@ impl Attempt<'_> {
             }
             End::Overtaken(key) => {
                 state.on_trial.clear();
-                (
-                    GitPhase::Superseded,
-                    format!("{key} was changed during its rollout"),
-                    false,
-                )
+                let text = format!("{key} was changed during its rollout");
+                (GitPhase::Superseded, text)
             }
-            End::Interrupted(Interruption::Newer) => (
-                GitPhase::Superseded,
-                format!("{NEWER} during its rollout"),
-                false,
-            ),
+            End::Interrupted(Interruption::Newer) => {
+                (GitPhase::Superseded, format!("{NEWER} during its rollout"))
+            }
             End::Interrupted(Interruption::Cancelled) => {
-                (GitPhase::Cancelled, CANCELLED.to_owned(), true)
+                let sequel = self.return_to_files(state).await?;
+                (GitPhase::Cancelled, format!("{CANCELLED}; {sequel}"))
             }
-            End::Failed(key, why) => (
-                GitPhase::Failed,
-                format!("the rollout of {key} has failed"),
-                self.explain(key, &why).await?,
-            ),
+            End::Failed(key, why) => {
+                self.explain(key.clone(), &why).await?;
+                let sequel = match self.hindrance(key.clone(), written).await? {
+                    Some(text) => text,
+                    None => self.return_to_files(state).await?,
+                };
+                let text = format!("the rollout of {key} has failed; {sequel}");
+                (GitPhase::Failed, text)
+            }
         };
-        let changed = BTreeSet::from_iter(
-            written
-                .into_keys()
-                .filter(|_| goes_back && phase == GitPhase::Failed),
-        );
-        let migrated = move |engine: &Engine| git::may_have_migrated(engine, &changed).cloned();
-        if let Some(key) = self.context.engine.ask(migrated).await? {
-            let project = &self.source.project;
-            text += &format!(
-                "; it is not rolled back, because {key} may have migrated its data: push a fix, or run `dunlin project rollback {project}`"
-            );
-        } else if goes_back {
-            text += &match self.go_back(state).await {
-                Ok(()) => format!(
-                    "; the project is rolled back{}",
-                    self.advise_on_data().await?
-                ),
-                Err(Failure(error)) => {
-                    format!("; the project is not rolled back: {}", reason(&error))
-                }
-            };
-        }
         self.log.line(&text);
         (state.runs[0].phase, state.runs[0].reason) = (phase, alert_text(&text));
         Ok(())
@@ -282,45 +260,68 @@ impl Attempt<'_> {
         Ok(())
     }
 
-    /// Logs why a service has failed, before a rollback hides it. Returns whether its file allows that rollback.
-    async fn explain(&self, key: ServiceKey, why: &str) -> Answer<bool> {
+    /// Logs why a service has failed, before a rollback hides it.
+    async fn explain(&self, key: ServiceKey, why: &str) -> Answer<()> {
         self.log.line(format!("{key}: {why}"));
-        let (lines, goes_back) = self
+        let last_lines = move |engine: &Engine| {
+            let scope = [key.namespace().to_owned()].into();
+            let status = engine.status(Some(&scope), dunlin_base::clock::wall_millis());
+            let verdicts = status.services.into_iter();
+            verdicts
+                .filter(|verdict| verdict.service == key)
+                .flat_map(|verdict| verdict.findings)
+                .map(|finding| finding.last_lines)
+                .find(|lines| !lines.is_empty())
+        };
+        for line in self
             .context
             .engine
-            .ask(move |engine| {
-                let verdicts = engine
-                    .status(
-                        Some(&[key.namespace().to_owned()].into()),
-                        dunlin_base::clock::wall_millis(),
-                    )
-                    .services;
-                let mut lines = verdicts
-                    .into_iter()
-                    .filter(|verdict| verdict.service == key)
-                    .flat_map(|verdict| verdict.findings)
-                    .map(|finding| finding.last_lines);
-                (
-                    lines.find(|lines| !lines.is_empty()),
-                    engine
-                        .desired()
-                        .services
-                        .get(&key)
-                        .is_some_and(git::goes_back),
-                )
-            })
-            .await?;
-        lines
-            .into_iter()
-            .flatten()
-            .for_each(|line| self.log.line(format!("  | {line}")));
-        Ok(goes_back)
+            .ask(last_lines)
+            .await?
+            .unwrap_or_default()
+        {
+            self.log.line(format!("  | {line}"));
+        }
+        Ok(())
+    }
+
+    /// Says why the project does not return to its earlier files, if a service has to stay.
+    async fn hindrance(
+        &self,
+        failed: ServiceKey,
+        written: BTreeMap<ServiceKey, String>,
+    ) -> Answer<Option<String>> {
+        let project = self.source.project.clone();
+        let describe = move |engine: &Engine| {
+            let changed = written.into_keys().collect();
+            let (key, why) = git::hindrance(engine, &failed, &changed)?;
+            let desired = engine.desired();
+            let state = if desired.services.get(&failed)?.rollout.is_rollback {
+                format!("it is rolled back, but {key} is not")
+            } else if *key == failed {
+                "it is not rolled back".to_owned()
+            } else {
+                format!("it is not rolled back, because {key} has to stay")
+            };
+            let back = desired.project_way_back(&project);
+            Some(format!("{state}: {why}; push a fix, or run {back}"))
+        };
+        Ok(self.context.engine.ask(describe).await?)
+    }
+
+    /// Completes the rollback of a release: the earlier files also bring back secrets and removed services.
+    async fn return_to_files(&self, state: &mut GitState) -> Answer<String> {
+        Ok(match self.go_back(state).await {
+            Ok(()) => format!("the project is rolled back{}", self.advise_on_data().await?),
+            Err(Failure(error)) => format!("the project is not rolled back: {}", reason(&error)),
+        })
     }
 
     async fn go_back(&self, state: &mut GitState) -> Answer<()> {
         let (context, project) = (self.context, &self.source.project);
         let caller =
             deployer(context, self.source, None)?.named(format!("git on {}", context.name));
+        let caller = caller.needing_no_consent();
         let work = Box::pin(rollback::Rollback::plan(
             context,
             &caller,
