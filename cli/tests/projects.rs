@@ -279,13 +279,17 @@ fn another_application_in_a_folder_of_the_same_name_replaces_nothing() {
     };
     let deploy = |folder, web, more| folders.deploy(&node, folder, &text(web), more);
     deploy("blog/docker", 1000, &[]).expect(0, &[]);
-    deploy("shop/docker", 2000, &[]).expect(6, &["blog/docker", "'web'", "-p docker`"]);
+    deploy("shop/docker", 2000, &[]).expect(6, &["blog/docker", "-p docker`"]);
     node.ask(&["inspect", "docker/web"]).expect(0, &["1000"]);
     deploy("shop/docker", 2000, &["-p", "shop"]).expect(0, &[]);
-    // A second checkout has the same programs, and may change them after its first deploy.
+    // A second checkout has the same files, and may change them after its first deploy.
     deploy("copy/docker", 1000, &[]).expect(0, &[]);
     deploy("copy/docker", 3000, &[]).expect(0, &[]);
-    deploy("blog/docker", 1000, &["-p", "docker"]).expect(0, &[]);
+    // The first checkout stays the project's, and `-p` makes any other one its own.
+    deploy("blog/docker", 4000, &[]).expect(0, &[]);
+    deploy("next/docker", 5000, &[]).expect(6, &[]);
+    deploy("next/docker", 5000, &["-p", "docker"]).expect(0, &[]);
+    deploy("next/docker", 6000, &[]).expect(0, &[]);
 }
 
 #[test]

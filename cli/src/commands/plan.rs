@@ -30,7 +30,8 @@ pub async fn run(args: &PlanArgs, context: &mut Context) -> Result<Exit, Failure
     };
     let mut project = args
         .scope
-        .draft(options, context)?
+        .draft(options, context)
+        .await?
         .decide(context)
         .await?
         .project;

@@ -11,6 +11,8 @@ use dunlin_deploy::reruns::runs_at_deploy;
 use dunlin_files::modes;
 use dunlin_state::model::{CheckoutPath, ContentId, SentFolder, TrackedFile, Tracking, overlap};
 
+use super::identity::absolute;
+
 /// Bytes of all folders of one deploy, so that they fit into its request.
 const MAX_SENT: usize = 6 * SentFolder::MAX_BYTES;
 
@@ -66,6 +68,11 @@ fn last_change(root: &Path) -> Option<u64> {
         }
     }
     latest
+}
+
+/// Whether a file is in a git repository that does not track it.
+pub(super) fn is_untracked(file: &Path) -> bool {
+    list_files(&absolute(file), &[]).is_some_and(|files| files.is_empty())
 }
 
 pub(super) fn tracked_names(folder: &Path) -> Vec<String> {

@@ -9,7 +9,7 @@ use dunlin_api::client::ClientError;
 use dunlin_compose::{
     self as compose, Asked, Choice, ComposeError, Disk, DiskRecorder, Files, Project, Recording,
 };
-use dunlin_deploy::{NamedFiles, Source, Submission};
+use dunlin_deploy::{Listing, NamedFiles, Source, Submission};
 use dunlin_kubernetes::{Given, are_manifests};
 
 use crate::context::Context;
@@ -19,8 +19,9 @@ use crate::failure::Failure;
 /// Arguments that select the Compose files and their variables.
 #[derive(Debug, Clone, Default, Args)]
 pub struct FileArgs {
-    /// The Compose file, or '-' for standard input; by default the files in COMPOSE_FILE, or compose.yaml, compose.yml,
-    /// docker-compose.yml or docker-compose.yaml in this or a parent folder, plus its override file
+    /// The Compose file, or '-' for standard input; by default those of the project's last deploy, the files in
+    /// COMPOSE_FILE, or compose.yaml, compose.yml, docker-compose.yml or docker-compose.yaml in this or a parent folder,
+    /// plus its override file
     #[arg(value_name = "FILE", conflicts_with = "file")]
     pub path: Option<PathBuf>,
     /// The options shared with commands that have other positional arguments.
@@ -35,6 +36,9 @@ pub struct FileArgs {
     /// Variables in addition to the shell's.
     #[arg(skip)]
     pub assumed: BTreeMap<String, String>,
+    /// How these files relate to those that the project has on record.
+    #[arg(skip)]
+    pub listing: Listing,
 }
 
 /// The options of [`FileArgs`] without the positional file argument.
@@ -151,6 +155,33 @@ pub(super) fn record(
         *path = Recording::spelled(path).into();
     }
     Ok((named, disk.finish(), project.filter(|_| !is_manifests)))
+}
+
+/// The Compose files that the arguments name or find.
+pub(super) fn paths(args: &FileArgs) -> Vec<PathBuf> {
+    find(args, None).unwrap_or_default().paths
+}
+
+/// The name of the Compose project, even if its files cannot be read as they are. `None` for manifests.
+pub(super) fn project_name(args: &FileArgs) -> Option<String> {
+    let variables = args.variables();
+    // A folder whose files all have other names still gives the project its own.
+    let named = find(args, None).unwrap_or_else(|_no_file| NamedFiles {
+        paths: vec!["compose.yaml".into()],
+        env_files: env_files(&args.options.env_file, &variables),
+        project: args.options.project_name.clone(),
+        ..NamedFiles::default()
+    });
+    if are_manifests(&Disk, &named.paths) {
+        return None;
+    }
+    compose::project_name(&Disk, &named.paths, &asked(&named), &variables)
+}
+
+/// Reads the project for its name and namespace, and reports no fault.
+pub(super) fn origin_of(args: &FileArgs) -> Option<Project> {
+    let named = find(args, None).ok()?;
+    compose::load_for_names(&named.paths, &asked(&named), &args.variables()).ok()
 }
 
 /// The objects of the submitted manifests.

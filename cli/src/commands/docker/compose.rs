@@ -126,12 +126,13 @@ pub struct ConfigArgs {
 }
 
 pub async fn run(args: &ComposeArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let file = of_file(&args.file);
     context.is_compose = true;
+    let options = &options(args, context).await?;
+    let file = of_file(options);
     match &args.command {
-        ComposeCommand::Up(up) => super::up::run(up, &args.file, context).await,
-        ComposeCommand::Build(build) => super::build::run(build, &args.file, context).await,
-        ComposeCommand::Pull(pull) => super::pull::run(pull, &args.file, context).await,
+        ComposeCommand::Up(up) => super::up::run(up, options, context).await,
+        ComposeCommand::Build(build) => super::build::run(build, options, context).await,
+        ComposeCommand::Pull(pull) => super::pull::run(pull, options, context).await,
         ComposeCommand::Down(down) => {
             let given = context.namespace.clone();
             enter(&project(&args.file, context)?, context).await?;
@@ -145,7 +146,7 @@ pub async fn run(args: &ComposeArgs, context: &mut Context) -> Result<Exit, Fail
         ComposeCommand::Config(config) => {
             let line = words(["deploy", "--dry-run", "--format", "compose"], &file);
             if config.quiet || config.services || config.images || config.volumes {
-                let read = read(args, context)?;
+                let read = read(options, context)?;
                 for name in config.names(&read) {
                     context.out.line(name)?;
                 }
@@ -153,7 +154,7 @@ pub async fn run(args: &ComposeArgs, context: &mut Context) -> Result<Exit, Fail
             }
             run_as(vec![line], context).await
         }
-        ComposeCommand::Run(run) => super::once::run(run, &args.file, context).await,
+        ComposeCommand::Run(run) => super::once::run(run, options, context).await,
         ComposeCommand::Ls => run_as(vec![words(["stack", "ls"], &[])], context).await,
         ComposeCommand::Version => run_as(vec![words(["version"], &[])], context).await,
         other => {
@@ -280,9 +281,26 @@ pub(super) fn project(file: &FileOptions, context: &mut Context) -> Result<Strin
     }
 }
 
-fn read(args: &ComposeArgs, context: &mut Context) -> Result<Project, Failure> {
+/// With `-p`, the commands that load the project get the files that it has on record.
+async fn options(args: &ComposeArgs, context: &mut Context) -> Result<FileOptions, Failure> {
+    use ComposeCommand::{Build, Config, Pull, Run, Up};
+    let loads = matches!(
+        args.command,
+        Up(_) | Build(_) | Pull(_) | Config(_) | Run(_)
+    );
+    if !loads || args.file.project_name.is_none() {
+        return Ok(args.file.clone());
+    }
     let file = FileArgs {
         options: args.file.clone(),
+        ..FileArgs::default()
+    };
+    Ok(Box::pin(deploy::recall(&file, context)).await?.options)
+}
+
+fn read(options: &FileOptions, context: &mut Context) -> Result<Project, Failure> {
+    let file = FileArgs {
+        options: options.clone(),
         ..FileArgs::default()
     };
     deploy::look(&file, context)

@@ -21,6 +21,7 @@ fn progress(name: &str, ready: u32, wanted: u32) -> ServiceProgress {
         reason: None,
         halted: None,
         undone: None,
+        follows: false,
         proven: ready == wanted,
         stuck: None,
         closed_ports: vec![],
@@ -172,7 +173,9 @@ async fn deploy_shows_every_fault_and_sends_nothing() {
         "{}",
         ran.err
     );
-    assert_eq!(daemon.asked(), []);
+    // The project's recorded env files might have mended the faults.
+    let lines: Vec<String> = daemon.asked().into_iter().map(|one| one.line).collect();
+    assert_eq!(lines, ["GET /v1/projects"]);
     let ran = dunlin(&daemon, &["deploy", "/nowhere/compose.yaml"]).await;
     assert_eq!(ran.exit, Exit::Usage);
     assert!(

@@ -16,6 +16,12 @@ pub struct Facts {
     /// Whether the files come from an earlier deploy ([`Kept`](crate::Kept)). All of them are then used, and the images
     /// built for that deploy are reused.
     pub is_kept: bool,
+    /// Whether those files are a new commit of the project's repository.
+    pub is_commit: bool,
+    /// The record that those files were stored with.
+    pub record_of_kept: Option<crate::FileRecord>,
+    /// The record of the files that the project's services run.
+    pub record: Option<crate::FileRecord>,
     /// Whether no host has the files, because they were typed in the panel or come from git.
     pub is_detached: bool,
     /// Whether the caller sends [seeds](dunlin_api::Seed).

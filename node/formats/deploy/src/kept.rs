@@ -3,6 +3,7 @@
 
 mod edit;
 mod objects;
+mod passwords;
 mod secrets;
 mod versions;
 
@@ -11,15 +12,18 @@ use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use dunlin_api::{DeployRequest, Snapshot, StoredFile};
-use dunlin_compose::{Packed, PackedFiles, Project, ProjectItem, RegularFile, write_variables};
+use dunlin_compose::{
+    Packed, PackedFiles, Project, ProjectItem, RegularFile, Sources, Withheld, read_variables,
+    write_variables,
+};
 use dunlin_state::model::{ItemKind, MAX_ITEM_BYTES, ProjectFiles, ProjectKey, ServiceKey};
 use flate2::Compression;
 use flate2::read::ZlibDecoder;
 use flate2::write::ZlibEncoder;
 use serde::{Deserialize, Serialize};
 
-use crate::ownership::namesake;
-use crate::{Built, Facts, OnDisk, Options, PROJECT_LABEL};
+use crate::ownership::checkouts;
+use crate::{Built, Facts, FileRecord, Listing, OnDisk, Options, PROJECT_LABEL};
 
 pub use edit::Editable;
 pub use secrets::KeptSecret;
@@ -61,6 +65,9 @@ pub struct Kept {
     pub is_detached: bool,
     #[serde(skip_serializing_if = "crate::Adaptation::is_empty")]
     pub adaptation: crate::Adaptation,
+    /// The files of the checkout, which an edit of the stored ones does not change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    record: Option<FileRecord>,
     version: versions::Version,
     #[serde(skip_serializing_if = "objects::Additions::is_empty")]
     additions: objects::Additions,
@@ -93,6 +100,13 @@ impl File {
         Self {
             content,
             access: None,
+        }
+    }
+
+    fn bytes(&self) -> Vec<u8> {
+        match &self.content {
+            Content::Text(text) => text.clone().into_bytes(),
+            Content::Bytes(bytes) => bytes.clone(),
         }
     }
 }
@@ -178,6 +192,33 @@ impl Kept {
         (text.len() as u64 <= MAX_BYTES && packed.len() <= Self::MAX_PACKED).then_some(packed)
     }
 
+    /// Which files and profiles the deploy had. Without a stored record, the stored files show most of that.
+    pub fn file_record(&self) -> Option<FileRecord> {
+        if self.record.is_some() || self.is_detached || self.compose.is_empty() {
+            return self.record.clone();
+        }
+        let is_real = |path: &&PathBuf| {
+            *path != Path::new(ENVIRONMENT) && *path != Path::new(Withheld::APART)
+        };
+        let shell = self.text(Path::new(ENVIRONMENT)).unwrap_or_default();
+        let profiles = shell
+            .lines()
+            .find(|line| line.starts_with(crate::file_list::PROFILES));
+        let files = self.files.iter();
+        let sources = Sources {
+            compose: self.compose.clone(),
+            env_files: self.env_files.iter().filter(is_real).cloned().collect(),
+            files: files
+                .map(|(path, file)| (path.clone(), file.bytes()))
+                .collect(),
+            variables: profiles
+                .and_then(|line| read_variables(line).ok())
+                .unwrap_or_default(),
+            ..Sources::default()
+        };
+        Some(FileRecord::of(&sources, &Listing::default()))
+    }
+
     pub fn text(&self, path: &Path) -> Option<&str> {
         match &self.files.get(path)?.content {
             Content::Text(text) => Some(text),
@@ -238,14 +279,10 @@ impl Kept {
     /// The files at their original paths.
     pub fn files(&self) -> PackedFiles {
         let mut files = PackedFiles::stored();
-        for (path, File { content, access }) in &self.files {
-            let (mode, uid, gid) = access.unwrap_or((MODE, 0, 0));
-            let bytes = match content {
-                Content::Text(text) => text.clone().into_bytes(),
-                Content::Bytes(bytes) => bytes.clone(),
-            };
+        for (path, file) in &self.files {
+            let (mode, uid, gid) = file.access.unwrap_or((MODE, 0, 0));
             let file = RegularFile {
-                bytes,
+                bytes: file.bytes(),
                 mode,
                 uid,
                 gid,
@@ -259,6 +296,7 @@ impl Kept {
 /// The secret with the files of a project; `None` for a project that was parsed from a string.
 pub(crate) fn item<'a>(
     project: &Project,
+    record: Option<FileRecord>,
     decided: &Project,
     (options, facts): (&Options, &Facts),
     (request, snapshot): (&DeployRequest, &Snapshot),
@@ -271,12 +309,18 @@ pub(crate) fn item<'a>(
     let mut version = versions::Version::of(&key, request, snapshot);
     version.removes.extend(removes.cloned());
     let mut kept = Kept {
+        record: record.clone(),
         version: version.clone(),
         ..Kept::of(project, decided, facts)
     };
     kept.version.secrets = secrets::of(decided, (options, facts), snapshot);
     let mut labels = BTreeMap::from([(PROJECT_LABEL.to_owned(), decided.name.clone())]);
-    labels.extend(namesake::folder(project).map(|folder| (namesake::LABEL.to_owned(), folder)));
+    labels.extend(checkouts::labels(
+        project,
+        &options.checkout,
+        facts,
+        snapshot,
+    ));
     let packed = kept
         .pack()
         .or_else(|| kept.without_values().pack())
@@ -284,6 +328,7 @@ pub(crate) fn item<'a>(
             let omitted = crate::manifests::stored::OMITTED_LABEL;
             labels.insert(omitted.to_owned(), "true".to_owned());
             Kept {
+                record,
                 version,
                 ..Kept::default()
             }
@@ -397,6 +442,7 @@ mod tests {
         });
         let facts = Facts {
             is_kept: true,
+            record_of_kept: kept.file_record(),
             paths: paths.collect(),
             ..Facts::default()
         };
@@ -411,6 +457,21 @@ mod tests {
             item.value,
             "kept once more, it is the same"
         );
+    }
+
+    #[test]
+    fn files_that_are_stored_without_a_record_give_one() {
+        let stored = serde_json::json!({
+            "compose": ["/srv/shop/compose.yaml", "/srv/shop/ops/staging.yaml"],
+            "env_files": [ENVIRONMENT, "/srv/shop/staging.env", "/etc/shop.env", ENVIRONMENT],
+            "files": {ENVIRONMENT: {"content": "A=\"1\"\nCOMPOSE_PROFILES=\"mail,debug\"\n"}},
+        });
+        let kept: Kept = serde_json::from_value(stored).unwrap();
+        let list = kept.file_record().unwrap().list;
+        assert_eq!(list.compose, ["compose.yaml", "ops/staging.yaml"]);
+        assert_eq!(list.env_files, ["staging.env", "/etc/shop.env"]);
+        assert_eq!(list.profiles, ["mail", "debug"]);
+        assert_eq!(list.folder, "/srv/shop");
     }
 
     #[test]

@@ -12,6 +12,8 @@ pub struct Options {
     pub kind: Kind,
     /// Whether the caller names the project, and not only the file or its folder.
     pub is_named: bool,
+    pub checkout: crate::Checkout,
+    pub listing: crate::Listing,
     /// Whether the file was read again with the namespace of [`Undecided::Elsewhere`](crate::Undecided::Elsewhere).
     pub is_moved: bool,
     /// Only these services; all when absent.

@@ -5,8 +5,8 @@
 //! `default` is updated there. If the owner of a service or volume is ambiguous, the deploy is refused before anything
 //! changes, and the refusal names the options that resolve it.
 
+pub(crate) mod checkouts;
 pub(crate) mod judge;
-pub(crate) mod namesake;
 #[cfg(test)]
 mod tests;
 
@@ -17,12 +17,13 @@ use dunlin_compose::Project;
 use dunlin_state::model::ServiceKey;
 
 use self::judge::{DeployContext, Place};
-use crate::{Kind, Options, Refusal, migration};
+use crate::{Facts, Kind, Options, Refusal, migration};
 
 /// Finds the namespace that the file has to be read again with, if it is another one.
 pub(crate) fn settle(
     project: &mut Project,
     options: &Options,
+    facts: &Facts,
     snapshot: &Snapshot,
     notes: &mut Vec<String>,
 ) -> Result<Option<String>, Refusal> {
@@ -36,11 +37,12 @@ pub(crate) fn settle(
         return Ok(None);
     }
     if !matches!(options.kind, Kind::Once(_)) {
-        namesake::check(project, snapshot)?;
+        checkouts::check(project, options, facts, snapshot)?;
     }
     let deploy = DeployContext {
         project,
         is_named: options.is_named,
+        checkout: &options.checkout,
         snapshot,
         known: &known(project, snapshot),
     };
@@ -51,7 +53,7 @@ pub(crate) fn settle(
 }
 
 /// Whether the project has made a service in this namespace.
-fn has_made(project: &str, namespace: &str, snapshot: &Snapshot) -> bool {
+pub(crate) fn has_made(project: &str, namespace: &str, snapshot: &Snapshot) -> bool {
     let mut services = snapshot.services.iter();
     services.any(|s| s.project() == Some(project) && s.service.namespace() == namespace)
 }

@@ -42,9 +42,6 @@ pub struct ProjectHistory {
     pub can_roll_back: bool,
     /// Changes with every deploy and rollback. Empty if no files are stored.
     pub basis: String,
-    /// The files that a deploy uses again. Its lists are empty if the project has none on record.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub file_list: Option<FileList>,
 }
 
 /// The files and profiles with which a project was deployed. Relative names start from `folder`.

@@ -4,6 +4,7 @@
 //! specifications it stands for, and a reader takes the version that the services have now.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use dunlin_api::{DeployRequest, ProjectVersion, Snapshot};
 use dunlin_state::desired::revision_of;
@@ -61,6 +62,9 @@ pub(super) struct Version {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) secrets: BTreeMap<ItemKey, KeptSecret>,
     at: u64,
+    /// When its files were first deployed, if a rollback has restored them since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    first_at: Option<u64>,
     author: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_undone: bool,
@@ -198,6 +202,22 @@ impl Versions {
         }
     }
 
+    /// When a version's files were deployed. A rollback that restores them does not count.
+    pub fn deployed_at(&self, index: usize) -> Option<u64> {
+        let version = &self.get(index)?.version;
+        Some(version.first_at.unwrap_or(version.at))
+    }
+
+    /// If a rollback has restored the newest version: the time from the deploys that it has undone until then.
+    pub fn undone_span(&self) -> Option<RangeInclusive<u64>> {
+        let newest = &self.get(0)?.version;
+        let first_at = newest.first_at?;
+        let undone = self.0.iter().skip(1).map(|kept| &kept.version);
+        let undone = undone.filter(|version| version.is_undone);
+        let begun = undone.map(|version| version.first_at.unwrap_or(version.at));
+        Some(begun.filter(|at| *at > first_at).min()?..=newest.at)
+    }
+
     pub fn listed(&self, current: usize) -> Vec<ProjectVersion> {
         let listed = self
             .0
@@ -262,6 +282,7 @@ impl Versions {
                     .is_some_and(|newest| newest.version.marks.contains_key(service))
             });
             before.extend(replaces.clone());
+            new.version.first_at = restored.and_then(|index| self.deployed_at(index));
             let current = restored.unwrap_or_else(|| self.current(&before));
             for (index, Kept { version, .. }) in self.0.iter_mut().enumerate().take(current + 1) {
                 version.is_undone = index < current;
@@ -285,6 +306,7 @@ impl Versions {
         } else if let Some(newest) = self.0.first_mut() {
             newest.version.secrets = new.version.secrets;
             newest.additions = new.additions;
+            newest.record = new.record;
         }
         self.make_room();
         let (newest, earlier) = self.0.split_first()?;

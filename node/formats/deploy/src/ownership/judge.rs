@@ -6,6 +6,7 @@ use dunlin_api::{KnownService, Snapshot};
 use dunlin_compose::{Project, ProjectService};
 use dunlin_state::model::{MountKind, ServiceKey, ServiceSpec, VolumeMount};
 
+use super::checkouts::{Checkout, Checkouts};
 use super::has_made;
 use crate::{Refusal, migration};
 
@@ -18,6 +19,7 @@ pub(crate) struct DeployContext<'a> {
     pub(crate) project: &'a Project,
     /// Whether the command line names the project.
     pub(crate) is_named: bool,
+    pub(super) checkout: &'a Checkout,
     pub(super) snapshot: &'a Snapshot,
     /// Services that this project did not create but that share a name with one of the file's.
     pub(super) known: &'a [&'a KnownService],
@@ -62,7 +64,10 @@ pub(super) fn place(deploy: &DeployContext<'_>) -> Result<Place, Refusal> {
         return Ok(Place::Default);
     }
     deploy.check_replaced(namespace)?;
-    deploy.check_copies()?;
+    if origin.is_of_folder && !deploy.is_named {
+        deploy.check_clones()?;
+        deploy.check_copies()?;
+    }
     Ok(Place::Own)
 }
 
@@ -164,13 +169,42 @@ impl DeployContext<'_> {
         Ok(())
     }
 
-    /// Checks that a project named only by its folder is not an existing project deployed from another folder, because
-    /// it would start with empty volumes. Many projects have a web application and a database, so two count as the same
-    /// only if their folders have similar names or their services are configured alike.
-    fn check_copies(&self) -> Result<(), Refusal> {
-        if !self.project.origin.is_of_folder || self.is_named {
-            return Ok(());
+    /// Whether a project was deployed from this path of this repository. `None` if its records do not say.
+    fn is_clone_of(&self, namespace: &str, project: &str) -> Option<bool> {
+        Checkouts::of(namespace, project, self.snapshot).has_clone(self.project, self.checkout)
+    }
+
+    /// Checks that a new project named only by its folder is not a renamed clone of a project with data, because it
+    /// would start with empty volumes.
+    fn check_clones(&self) -> Result<(), Refusal> {
+        let with_data = self.snapshot.services.iter().filter(|known| {
+            let mut mounts = known.spec.volumes.iter();
+            mounts.any(|mount| mount.kind() == MountKind::Named) || writes_to_folder(&known.spec)
+        });
+        let places: BTreeSet<_> = with_data.map(super::place).collect();
+        for (namespace, other) in places {
+            if other != self.project.name && self.is_clone_of(namespace, other) == Some(true) {
+                return Err(self.renamed(other, "was deployed from this repository"));
+            }
         }
+        Ok(())
+    }
+
+    fn renamed(&self, other: &str, evidence: &str) -> Refusal {
+        let project = &self.project.name;
+        let message = format!(
+            "project '{other}' {evidence}, and only the name of the folder makes this project '{project}'; nothing \
+             was changed"
+        );
+        Refusal::new(message)
+            .project(other, "updates it with its data")
+            .project(project, "makes a second one without that data")
+    }
+
+    /// Like [`Self::check_clones`], where no record says whether the checkout is another project's, as without git. Many
+    /// projects have a web application and a database, so two count as the same only if their folders have similar
+    /// names or their services are configured alike.
+    fn check_copies(&self) -> Result<(), Refusal> {
         let mut others: BTreeMap<(&str, &str), Vec<(&KnownService, &ProjectService)>> =
             BTreeMap::new();
         for known in self.known {
@@ -202,15 +236,9 @@ impl DeployContext<'_> {
             };
             let is_equal = pairs.len() == all && pairs.iter().all(is_configured_alike);
             let is_next = are_akin(other, &self.project.name);
-            if is_like && same_data && has_data && (is_next || is_equal) {
-                let project = &self.project.name;
-                let message = format!(
-                    "project '{other}' has the same services and volumes, and only the name of the folder makes \
-                     this project '{project}'; nothing was changed"
-                );
-                return Err(Refusal::new(message)
-                    .project(other, "updates it with its data")
-                    .project(project, "makes a second one without that data"));
+            let is_in_doubt = self.is_clone_of(namespace, other).is_none();
+            if is_in_doubt && is_like && same_data && has_data && (is_next || is_equal) {
+                return Err(self.renamed(other, "has the same services and volumes"));
             }
         }
         Ok(())

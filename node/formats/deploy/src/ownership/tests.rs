@@ -3,8 +3,9 @@ use dunlin_compose::Project;
 use dunlin_state::model::{ContentId, ServiceSpec};
 
 use super::judge::{DeployContext, Place, place, runs_same};
-use super::{known, namesake};
+use super::{checkouts, known};
 use crate::tests::{known_service, read, volume};
+use crate::{Checkout, Facts, Options};
 
 const STACK: &str = "
 services:
@@ -39,6 +40,7 @@ impl Cluster {
         let deploy = DeployContext {
             project,
             is_named,
+            checkout: &Checkout::default(),
             snapshot: &self.0,
             known: &known(project, &self.0),
         };
@@ -58,27 +60,33 @@ fn two_projects_have_services_of_one_name() {
 }
 
 #[test]
-fn a_second_site_of_one_image_is_no_second_checkout() {
-    let site = |folder, port: u16| {
-        let text = format!("services: {{web: {{image: isso, ports: ['{port}:80']}}}}");
-        read(&text, folder, None, None)
-    };
-    let Cluster(mut snapshot) = Cluster::default().with(&site("/blog/isso", 8080), Some("isso"));
+fn a_project_that_has_only_its_last_folder_on_record_takes_no_other() {
+    let site = |folder| read("services: {web: {image: isso}}", folder, None, None);
+    let Cluster(mut snapshot) = Cluster::default().with(&site("/blog/isso"), Some("isso"));
     let files = serde_json::json!({
         "name": "isso/compose.isso", "version": 1, "updated": 0, "content": ContentId::of(b""),
-        "labels": {namesake::LABEL: "/blog/isso"},
+        "labels": {"io.dunlin.folder": "/blog/isso"},
     });
     snapshot
         .secrets
         .push(serde_json::from_value(files).unwrap());
-    for (folder, port, is_same) in [
-        ("/shop/isso", 8081, false),
-        ("/copy/isso", 8080, true),
-        ("/blog/isso", 8081, true),
-    ] {
-        let checked = namesake::check(&site(folder, port), &snapshot);
-        assert_eq!(checked.is_ok(), is_same, "{folder}");
-    }
+    let is_taken = |folder, remote: &str, path: &str| {
+        let checkout = Checkout {
+            remote: Some(remote.to_owned()),
+            path: Some(path.to_owned()),
+            ..Checkout::default()
+        };
+        let options = Options {
+            checkout,
+            ..Options::default()
+        };
+        checkouts::check(&site(folder), &options, &Facts::default(), &snapshot).is_ok()
+    };
+    assert!(is_taken("/blog/isso", "git.example/blog", "isso"));
+    assert!(!is_taken("/shop/isso", "git.example/shop", "isso"));
+    assert!(!is_taken("/shop/isso", "git.example/shop", ""));
+    // A pipeline clones the repository of that name into a fresh folder.
+    assert!(is_taken("/builds/7/isso", "git.example/isso", ""));
 }
 
 #[test]

@@ -18,6 +18,11 @@ macro_rules! project_rows { ($($before:tt)*) => { $crate::operations! { $($befor
         json(target ProjectKey query VersionQuery) -> StoredFiles,
         by dunlin_services::projects::stored::files, client project_files;
 
+    /// Names the Compose files, env files and profiles of a project's deploy. The lists are empty if none are recorded.
+    ProjectFileList: GET "/v1/projects/{namespace}/{name}/file-list" in "projects" needs ReadIn,
+        json(target ProjectKey) -> FileList,
+        by dunlin_services::projects::file_list::show, client project_file_list;
+
     /// Plans or deploys a change of a project's stored files, or a new project.
     EditProject: POST "/v1/project-edits" in "projects" needs Write,
         json(body ProjectEdit) -> DeployedProject,

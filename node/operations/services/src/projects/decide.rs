@@ -12,6 +12,7 @@ use dunlin_state::model::{ContentId, ItemKey, ItemKind, ProjectFiles, ServiceKey
 use super::hooks::Revisions;
 use super::planner::{Job, Message, Outcome, broken};
 use super::process::Planner;
+use super::release::ReleaseKind;
 use super::{Settled, Terms, objects, stored};
 use crate::{Services, items, mounts, snapshot};
 
@@ -23,7 +24,7 @@ pub(super) struct Decided {
     pub(super) changes: Vec<DeployedItem>,
     /// The commands that store the project's files in the cluster.
     pub(super) files: Vec<Command>,
-    pub(super) is_unattended: bool,
+    pub(super) kind: ReleaseKind,
 }
 
 /// Decides again if the deploy is refused while another one changes the stored objects that it has read.
@@ -104,7 +105,7 @@ async fn attempt(
                 check(context, &deployment, terms).await?;
                 return Ok(Settled::Done(Box::new(Decided {
                     files,
-                    is_unattended: terms.repository.is_some(),
+                    kind: ReleaseKind::of(terms),
                     ..decided(*deployment, sealed, &snapshot)
                 })));
             }
@@ -137,6 +138,14 @@ async fn look_up(
             caller.may_write(&namespace)?;
             let answers = images::look_up_all(&context.images, &namespace, questions).await?;
             planner.send(&answers).await?;
+        }
+        Message::FileRecord(project) => {
+            // The planner may yet move on to a namespace that the caller sees.
+            let mut record = None;
+            if caller.sees(&project.namespace) {
+                record = super::file_list::read(context, &project).await?;
+            }
+            planner.send(&record).await?
         }
         Message::IsConfined(namespace) => {
             planner
@@ -270,7 +279,7 @@ fn decided(
         changes,
         deployment,
         files: Vec::new(),
-        is_unattended: false,
+        kind: ReleaseKind::default(),
     }
 }
 

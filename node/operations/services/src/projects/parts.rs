@@ -46,7 +46,7 @@ pub(super) struct Read {
     pub(super) is_concurrent: bool,
 }
 
-async fn packed(
+pub(super) async fn packed(
     context: &Services,
     all: &Items,
     key: &ItemKey,

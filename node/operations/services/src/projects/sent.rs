@@ -9,7 +9,7 @@ use dunlin_compose as compose;
 use dunlin_compose::{
     Asked, Choice, ComposeError, Packed, PackedFiles, Project, RegularFile, Withheld,
 };
-use dunlin_deploy::{Editable, Facts, Kept, OnDisk, Refusal};
+use dunlin_deploy::{Editable, Facts, Kept, Listing, OnDisk, Refusal};
 use dunlin_kubernetes::{Given, Stored};
 use dunlin_state::model::{CheckoutPath, MAX_LARGE_ITEM_BYTES, SentFolder, Tracking};
 use dunlin_storage::archive::{explain, finish, open};
@@ -77,6 +77,7 @@ impl Sent {
     /// Uses files in the form in which the cluster stores them. The request's options override the stored ones.
     pub(super) fn kept(Editable { kept, withheld, .. }: Editable, asked: &ProjectQuery) -> Self {
         let files = kept.files();
+        let record_of_kept = kept.file_record();
         let asked = asked.clone();
         Self {
             files,
@@ -87,6 +88,7 @@ impl Sent {
             env_files: kept.env_files,
             facts: Facts {
                 is_kept: true,
+                record_of_kept,
                 home: kept.home,
                 built: kept.built,
                 delivered: kept.delivered,
@@ -107,6 +109,21 @@ impl Sent {
         Self {
             is_unedited: true,
             ..Self::kept(files, asked)
+        }
+    }
+
+    /// Like [`Self::kept`], for the files of a commit.
+    pub(super) fn committed(kept: Kept, asked: &ProjectQuery) -> Self {
+        let mut sent = Self::kept(Editable::new(kept), asked);
+        sent.facts.is_commit = true;
+        sent
+    }
+
+    pub(super) fn listing(&self) -> Listing {
+        Listing {
+            is_found: Some(self.asked.file.is_none()),
+            drops_profiles: true,
+            ..Listing::default()
         }
     }
 

@@ -95,6 +95,11 @@ impl Stored {
         }
     }
 
+    /// When the files were last written.
+    pub(super) fn written_at(&self) -> Option<u64> {
+        Some(self.secret.as_ref()?.item.updated)
+    }
+
     /// Whether its files are manifests.
     pub(super) fn has_objects(&self) -> bool {
         let mut secret = self.secret.iter();
@@ -143,7 +148,6 @@ impl Stored {
                 .secret
                 .as_ref()
                 .map_or_else(String::new, |_| format!("{}.{current}", self.basis)),
-            file_list: None,
         }
     }
 
