@@ -214,14 +214,20 @@ def test_other_services_image(engine: str) -> None:
     shop.write(portal={"image": TAG, "deploy": on_b})
     shop.deploys(shop.a, "--remove-orphans", "1", "portal")
 
-    shop.write(portal={"image": TAG, "build": "."}, worker={"image": TAG})
+    shop.write(portal={"image": TAG, "deploy": on_b}, worker={"image": TAG})
+    shop.deploys(laptop, "", "1", "worker")
+    shop.deploys(laptop, "--pull always portal", "2", "portal")
+    shop.deploys(laptop, "", "2", "worker")
+
+    shop.write(portal={"image": TAG, "build": "."}, worker={"image": TAG, "depends_on": ["portal"]})
     shop.edit("deployed")
     shop.deploys(laptop, "--build", "deployed", "worker")
     shop.edit("built")
     assert shop.dunlin(laptop, "compose run -T worker cat /version") == "deployed"
     shop.dunlin(laptop, "compose build")
-    assert shop.dunlin(laptop, "compose run -T worker cat /version") == "built"
+    assert "up -d portal" in shop.dunlin(laptop, "compose run -T worker cat /version", fails=True)
+    assert shop.dunlin(laptop, "compose run -T --no-deps worker cat /version") == "built"
     shop.edit("not built")
-    shop.deploys(laptop, "worker", "built", "worker")
+    shop.deploys(laptop, "--no-deps worker", "built", "worker")
     assert shop.a.ask("-n", "shop", "exec", "portal", "cat", "/version") == "deployed"
-    shop.deploys(laptop, "--pull always worker", "2", "worker")
+    shop.deploys(laptop, "--pull always --no-deps worker", "2", "worker")

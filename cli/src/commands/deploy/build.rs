@@ -181,6 +181,37 @@ pub(in crate::commands) async fn only(
     Ok(())
 }
 
+/// Those of the deployed `services` for which a newer build is at hand.
+pub(in crate::commands) async fn outdated(
+    services: &[&ProjectService],
+    file: &FileArgs,
+    context: &mut Context,
+) -> Result<BTreeSet<ServiceKey>, Failure> {
+    let Some(first) = services.first() else {
+        return Ok(BTreeSet::new());
+    };
+    let whole = file::read_all(file, first.key.namespace(), context)?;
+    let builders = whole.services.iter().filter(|one| one.build.is_some());
+    let built: Vec<String> = builders.map(|one| name_of(&whole, one)).collect();
+    if built.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+    let options = Options {
+        build: Some(BuildWhen::Never),
+        ..Options::default()
+    };
+    let mut survey = Survey::new(&whole, &options, context).await?;
+    let mut outdated = BTreeSet::new();
+    for service in services {
+        let name = name_of(&whole, service);
+        let is_built = built.iter().any(|one| ImageRef::is_same_tag(one, &name));
+        if is_built && survey.replacement(service, context).await?.is_some() {
+            outdated.insert(service.key.clone());
+        }
+    }
+    Ok(outdated)
+}
+
 /// The services of these names that have a build, each after those whose images it is built on.
 fn with_bases<'p, 'n>(
     project: &'p Project,

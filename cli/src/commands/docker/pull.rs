@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
-use dunlin_api::{Exit, ImageLook, ImageQuestion};
+use dunlin_api::{Exit, ImageContent, ImageLook, ImageQuestion};
 use dunlin_compose::{Project, ProjectService};
+use dunlin_deploy::Pull;
 use dunlin_deploy::builds::name_of;
 use dunlin_state::model::{ImageRef, RuntimeKind};
 
@@ -49,23 +50,13 @@ pub(super) async fn run(
         .map(|one| one.spec.image.as_str())
         .filter(|image| !(args.ignore_buildable && is_buildable(image, &project)))
         .collect();
-    let registries = images.iter().map(|image| ImageRef::new(image).registry());
-    let namespace = &project.namespace;
-    logins::bring(&registries.collect(), (namespace, &project.name), context).await?;
     if !args.quiet {
         for image in &images {
             context.out.note(format!("pulling {image}"))?;
         }
     }
-    let questions = images.iter().map(|image| ImageQuestion {
-        image: (*image).to_owned(),
-        look: ImageLook::Pull,
-        known: None,
-        updates_of: None,
-    });
-    let client = operation::patient(&context.client);
     let mut exit = Exit::Ok;
-    for answer in client.images(namespace, questions.collect()).await? {
+    for answer in pull(&images, &project, context).await? {
         let Some(reason) = answer.reason else {
             continue;
         };
@@ -78,6 +69,72 @@ pub(super) async fn run(
         }
     }
     Ok(exit)
+}
+
+/// Which services a command leaves as they are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stays {
+    Others,
+    /// As in a one-off run.
+    All,
+}
+
+/// Docker Compose's forced pull moves the tag, so the services that a command leaves out get that image at their next
+/// deploy. A deploy alone pulls by digest. `when` is the value of `--pull`.
+pub(super) async fn for_others(
+    file: &FileArgs,
+    when: Option<Pull>,
+    stays: Stays,
+    context: &mut Context,
+) -> Result<(), Failure> {
+    if file.choice.is_none() {
+        return Ok(());
+    }
+    let chosen = deploy::look_as_written(file, context)?;
+    let pulled = chosen.services.iter().filter(|one| is_pulled(one));
+    let is_forced = |one: &&ProjectService| match when {
+        Some(when) => when == Pull::Always,
+        None => one.written.pull.as_deref() == Some("always"),
+    };
+    let mut images: BTreeSet<&str> = pulled
+        .filter(is_forced)
+        .map(|one| one.spec.image.as_str())
+        .collect();
+    if stays == Stays::Others && !images.is_empty() {
+        let all = deploy::look_as_written(&file.only(&[], false), context)?;
+        let is_chosen = |one: &ProjectService| chosen.services.iter().any(|own| own.key == one.key);
+        let others = all.services.iter().filter(|one| !is_chosen(one));
+        let others: Vec<&str> = others.map(|one| one.spec.image.as_str()).collect();
+        images.retain(|image| {
+            others
+                .iter()
+                .any(|other| ImageRef::is_same_tag(other, image))
+        });
+    }
+    if !images.is_empty() {
+        // The deploy asks the registry too, and reports its failures.
+        let _reported_later = pull(&images, &chosen, context).await;
+    }
+    Ok(())
+}
+
+/// Has the connected node pull the tags.
+async fn pull(
+    images: &BTreeSet<&str>,
+    project: &Project,
+    context: &mut Context,
+) -> Result<Vec<ImageContent>, Failure> {
+    let registries = images.iter().map(|image| ImageRef::new(image).registry());
+    let namespace = &project.namespace;
+    logins::bring(&registries.collect(), (namespace, &project.name), context).await?;
+    let questions = images.iter().map(|image| ImageQuestion {
+        image: (*image).to_owned(),
+        look: ImageLook::Pull,
+        known: None,
+        updates_of: None,
+    });
+    let client = operation::patient(&context.client);
+    Ok(client.images(namespace, questions.collect()).await?)
 }
 
 fn is_pulled(service: &ProjectService) -> bool {

@@ -4,11 +4,13 @@ mod foreground;
 
 use clap::Args;
 use dunlin_api::{Exit, KnownService, ServiceChange};
+use dunlin_deploy::Pull;
 use dunlin_deploy::reruns::{awaited, runs_at_deploy};
 use dunlin_state::model::ServiceKey;
 
 use self::foreground::{Foreground, ForegroundArgs, is_named};
 use super::compose::{of_file, project};
+use super::pull::{self, Stays};
 use super::selection::{self, With, select};
 use super::{Words, enter, run_as, words};
 use crate::commands::deploy::build::BuildFlags;
@@ -116,6 +118,16 @@ impl UpArgs {
     ) -> Result<Exit, Failure> {
         let before = selection::deployed(context).await?;
         let entered = std::mem::replace(&mut context.namespace, given);
+        let whole = FileArgs {
+            options: file.clone(),
+            ..FileArgs::default()
+        };
+        let chosen = whole.only(&self.services, !self.no_deps);
+        let when = self.pull.as_deref().map(|when| match when {
+            "always" => Pull::Always,
+            _ => Pull::Missing,
+        });
+        Box::pin(pull::for_others(&chosen, when, Stays::Others, context)).await?;
         let lines = if self.no_recreate {
             self.keeping(&self.chosen(file, context)?, &before, &of_file(file))
         } else {

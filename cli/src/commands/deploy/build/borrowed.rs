@@ -10,7 +10,7 @@ use dunlin_deploy::builds::{BuildWhen, unchosen_builder};
 use dunlin_deploy::{Built, Kind, Options};
 use dunlin_state::model::ServiceKey;
 
-use super::origin::{Origin, Running};
+use super::origin::Origin;
 use super::survey::Survey;
 use super::{LocalImage, give, unbuilt};
 use crate::context::Context;
@@ -50,17 +50,14 @@ pub(in crate::commands::deploy) async fn images(
     let services = whole.services.iter();
     for service in services.filter(|one| names.contains(&one.written.name)) {
         let name = service.spec.image.clone();
-        let deployed = survey.deployed(service);
-        let runs_build = deployed.is_some_and(|one| one.running == Running::Built);
-        let built = match survey.origin(service, context).await? {
-            Origin::Local => {
+        let built = match survey.replacement(service, context).await? {
+            Some(Origin::Local) => {
                 let local = LocalImage::inspect(&name).await?;
                 let mut given = give(&local, &[service], whole, &survey, context).await?;
                 given.pop()
             }
-            Origin::Pushed => Some(unbuilt(service, name, Origin::Pushed, &survey, context)?),
-            Origin::Tag if runs_build => Some(Built::Fetched),
-            Origin::Tag | Origin::Deployed | Origin::Build | Origin::Nowhere => None,
+            Some(origin) => Some(unbuilt(service, name, origin, &survey, context)?),
+            None => None,
         };
         images.extend(built.map(|built| (run.unwrap_or(&service.key).clone(), built)));
     }

@@ -129,6 +129,24 @@ impl<'p> Survey<'p> {
         }
     }
 
+    /// The origin of the image that would replace the deployed one, if there is such an image without a build.
+    pub(super) async fn replacement(
+        &mut self,
+        service: &ProjectService,
+        context: &Context,
+    ) -> Result<Option<Origin>, Failure> {
+        let deployed = self.deployed(service);
+        let runs_build = deployed.is_some_and(|one| one.running == Running::Built);
+        let origin = self.origin(service, context).await?;
+        let replaces = match origin {
+            Origin::Local | Origin::Pushed => true,
+            // For any other running image, the daemon compares the tag by itself.
+            Origin::Tag => runs_build,
+            Origin::Deployed | Origin::Build | Origin::Nowhere => false,
+        };
+        Ok(replaces.then_some(origin))
+    }
+
     /// The facts that need no registry.
     async fn situation(
         &mut self,

@@ -9,7 +9,7 @@ use dunlin_state::model::ServiceKey;
 
 use super::RunArgs;
 use super::begin::{Written, silently};
-use crate::commands::deploy::{Draft, FileArgs};
+use crate::commands::deploy::{Draft, FileArgs, build};
 use crate::commands::docker::compose::of_file;
 use crate::commands::docker::selection::{With, select};
 use crate::commands::docker::{Words, words};
@@ -89,7 +89,7 @@ fn start<'a>(needed: impl Iterator<Item = &'a KnownService>) -> Option<Words> {
     (!names.is_empty()).then(|| words(["start"], &names))
 }
 
-/// Compose would replace a dependency that the file has changed. In a cluster that is a deploy, which the user must ask for.
+/// Compose would replace a dependency whose settings or image have changed. In a cluster that is a deploy, which the user must ask for.
 async fn check_unchanged(
     services: &[&ProjectService],
     file: &FileArgs,
@@ -126,14 +126,17 @@ async fn check_unchanged(
             .zip(known)
             .is_some_and(|(planned, known)| planned.revision != known.revision)
     };
-    let changed = services.iter().filter(|one| is_changed(&one.key));
+    let comparing = async |context: &mut Context| build::outdated(services, file, context).await;
+    let outdated = Box::pin(silently(context, comparing)).await?;
+    let changed = services.iter();
+    let changed = changed.filter(|one| is_changed(&one.key) || outdated.contains(&one.key));
     let changed: Vec<&str> = changed.map(|one| one.written.name.as_str()).collect();
     if changed.is_empty() {
         return Ok(());
     }
     Err(Failure::Refused {
         message: format!(
-            "the command needs {}, which the file has changed since its deploy; nothing was run",
+            "the command needs {}, whose settings or image have changed since its deploy; nothing was run",
             changed.join(" and ")
         ),
         hint: Some(format!(
