@@ -262,10 +262,12 @@ pub enum Command {
     Diff(diff::DiffArgs),
     /// Show a rollout's progress, or pause, resume, promote or abort it
     Rollout(rollout::RolloutArgs),
-    /// Return a service to an earlier revision, or bring back a removed service
+    /// Undo the last deploy, removal or restore of a project, service or volume
     #[command(after_help = "Examples:
-  dunlin rollback web   Undo its last update")]
-    Rollback(rollout::RollbackArgs),
+  dunlin rollback shop          Undo the last operation on this project
+  dunlin rollback shop --data   The same, also if that replaces its data
+  dunlin rollback shop/web      Undo the last update of one service")]
+    Rollback(crate::commands::rollback::RollbackArgs),
     /// Show where this node's proxies and DNS send traffic, and which replicas they skip and why
     Routes(routes::RoutesArgs),
     /// Print this node's metrics in Prometheus format

@@ -65,6 +65,7 @@ pub mod restart;
 pub mod rights;
 pub mod rm;
 mod role;
+pub mod rollback;
 pub mod rollout;
 #[cfg(feature = "daemon")]
 pub mod root;
@@ -185,7 +186,7 @@ async fn carry_out(command: Command, context: &mut Context) -> Result<Exit, Fail
         Command::History(args) => history::run(&args, context).await,
         Command::Diff(args) => diff::run(&args, context).await,
         Command::Rollout(args) => rollout::run(&args, context).await,
-        Command::Rollback(args) => rollout::back(&args, context).await,
+        Command::Rollback(args) => rollback::run(&args, context).await,
         Command::Routes(args) => routes::run(&args, context).await,
         Command::Metrics(args) => metrics::run(&args, context).await,
         Command::Events(args) => events::run(&args, context).await,

@@ -1,13 +1,13 @@
 //! `dunlin project`
 
-use dunlin_api::client::{Client, ClientError};
-use dunlin_api::{DataRollbackRequest, DeployReport};
+use dunlin_api::client::Client;
+use dunlin_api::{DataRollbackRequest, RollbackRequest, RollbackSubject};
 use std::io::Write as _;
 use std::path::{Component, Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use dunlin_api::{
-    Exit, FileKind, ProjectKey, RollbackQuery, StoredFile, StoredFiles, VersionQuery,
+    Exit, FileKind, ProjectKey, StoredFile, StoredFiles, VersionQuery,
 };
 use dunlin_files::modes;
 
@@ -56,6 +56,9 @@ enum ProjectCommand {
         /// Do not ask
         #[arg(short, long, requires = "data")]
         yes: bool,
+        /// Keep the present passwords, if the earlier version had others
+        #[arg(long, conflicts_with = "data")]
+        keep_passwords: bool,
         #[command(flatten)]
         wait: WaitArgs,
         #[command(flatten)]
@@ -72,7 +75,7 @@ pub(super) fn key(text: &str, context: &Context) -> Result<ProjectKey, Failure> 
 }
 
 /// Like [`key`], but a plain name also finds the only project of that name, such as a chart's release in `default`.
-async fn find(text: &str, context: &Context) -> Result<ProjectKey, Failure> {
+pub(super) async fn find(text: &str, context: &Context) -> Result<ProjectKey, Failure> {
     let own = key(text, context)?;
     if text.contains('/') || context.namespace.is_some() {
         return Ok(own);
@@ -121,23 +124,33 @@ pub async fn run(args: ProjectArgs, context: &mut Context) -> Result<Exit, Failu
             project,
             data,
             yes,
+            keep_passwords,
             wait,
             risks,
         } => {
             let project = find(&project, context).await?;
-            let backup = match data {
-                true => agree_on_backup(&project, yes, context).await?,
-                false => None,
+            if !data {
+                let request = RollbackRequest {
+                    name: project.name,
+                    namespace: Some(project.namespace),
+                    subject: Some(RollbackSubject::Deploy),
+                    keep_passwords,
+                    accept: risks.list(),
+                    ..RollbackRequest::default()
+                };
+                return super::rollback::send(request, &wait, context).await;
+            }
+            let backup = agree_on_backup(&project, yes, context).await?;
+            let send = async |client: &Client, accepted: Accepted| {
+                let request = DataRollbackRequest {
+                    backup: backup.clone(),
+                    accept: accepted.risks,
+                };
+                let client = operation::patient(client);
+                client.roll_back_data(&project, &request).await
             };
-            let report = sharing::send(
-                Accepted::new(false, risks.list()),
-                context,
-                async |client, accepted| {
-                    let client = operation::patient(client);
-                    roll_back(&client, &project, backup.clone(), accepted.risks).await
-                },
-            )
-            .await?;
+            let done = sharing::send(Accepted::new(false, risks.list()), context, send).await?;
+            let report = done.report.unwrap_or_default();
             for note in report.notes {
                 context.out.note(note)?;
             }
@@ -150,32 +163,6 @@ pub async fn run(args: ProjectArgs, context: &mut Context) -> Result<Exit, Failu
         }
     }
     Ok(Exit::Ok)
-}
-
-async fn roll_back(
-    client: &Client,
-    project: &ProjectKey,
-    backup: Option<String>,
-    accept: String,
-) -> Result<DeployReport, ClientError> {
-    match backup {
-        None => {
-            client
-                .roll_back_project(
-                    project,
-                    &RollbackQuery {
-                        basis: None,
-                        accept,
-                    },
-                )
-                .await
-        }
-        Some(_) => Ok(client
-            .roll_back_data(project, &DataRollbackRequest { backup, accept })
-            .await?
-            .report
-            .unwrap_or_default()),
-    }
 }
 
 /// Says which writes a rollback with data gives up, and returns the backup that the user has agreed to.

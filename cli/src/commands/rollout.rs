@@ -1,16 +1,12 @@
-//! `dunlin rollout` and `dunlin rollback`
+//! `dunlin rollout`
 
 use clap::{Args, Subcommand};
-use dunlin_api::client::ClientError;
-use dunlin_api::{
-    ErrorBody, ErrorCode, Exit, RolloutRequest, RolloutStatus, RolloutStep, ServiceChange,
-    UndoRequest,
-};
+use dunlin_api::{Exit, RolloutRequest, RolloutStatus, RolloutStep};
 
 use dunlin_state::model::{INSTANCE_MARK, Phrase, ServiceKey};
 
 use super::sharing::{self, AcceptArgs, Accepted};
-use super::{deploy, diff, show};
+use super::{rollback, show};
 use crate::context::Context;
 use crate::context::names::Jobs;
 use crate::failure::Failure;
@@ -57,7 +53,7 @@ pub enum Step {
     /// The same as `dunlin restart`
     Restart(super::restart::RestartArgs),
     /// The same as `dunlin rollback`
-    Undo(RollbackArgs),
+    Undo(rollback::RollbackArgs),
 }
 
 /// The service of a rollout.
@@ -67,30 +63,11 @@ pub struct Service {
     pub service: String,
 }
 
-/// Arguments of `dunlin rollback`.
-#[derive(Debug, Args)]
-pub struct RollbackArgs {
-    /// The service to roll back, or a removed service, project or volume to bring back
-    pub service: String,
-    /// Return to this revision from `dunlin diff SERVICE --list`; a unique prefix is enough
-    #[arg(long, value_name = "REVISION")]
-    pub to: Option<String>,
-    /// Bring back the copy of a volume with this id from `dunlin volume history`
-    #[arg(long, value_name = "ID", conflicts_with = "to")]
-    pub at: Option<String>,
-    /// The accepted risks.
-    #[command(flatten)]
-    pub risks: AcceptArgs,
-    /// Options for waiting.
-    #[command(flatten)]
-    pub wait: WaitArgs,
-}
-
 pub async fn run(args: &RolloutArgs, context: &mut Context) -> Result<Exit, Failure> {
     let (mut accepted, mut group) = (&AcceptArgs::default(), "");
     let (service, step) = match &args.step {
         Step::Restart(args) => return super::restart::run(args, context).await,
-        Step::Undo(args) => return back(args, context).await,
+        Step::Undo(args) => return rollback::run(args, context).await,
         Step::Status(service) => (service, None),
         Step::Pause(service) => (service, Some(RolloutStep::Pause)),
         Step::Resume(service) => (service, Some(RolloutStep::Resume)),
@@ -254,138 +231,4 @@ fn lines(name: &str, status: &RolloutStatus) -> Vec<String> {
 fn is_over(status: &RolloutStatus) -> bool {
     let is_final = |stage: &str| matches!(stage, "updated" | "away" | "held" | "went back");
     !status.sites.is_empty() && status.sites.iter().all(|group| is_final(&group.stage))
-}
-
-fn is_unknown(error: &ClientError) -> bool {
-    matches!(error, ClientError::Answered(body) if body.code == ErrorCode::NoSuchService)
-}
-
-/// Brings back a removed object of that name; if there is none, fails with `nothing`.
-async fn bring_back(
-    args: &RollbackArgs,
-    nothing: Option<Failure>,
-    context: &mut Context,
-) -> Result<Exit, Failure> {
-    let request = UndoRequest {
-        name: match args.at {
-            Some(_) => super::volume::history::volume(&args.service, context)
-                .await?
-                .to_string(),
-            None => args.service.clone(),
-        },
-        copy: args.at.clone(),
-        accept: args.risks.list(),
-        namespace: context.namespace.clone(),
-    };
-    let undone = match context.client.undo(&request).await {
-        Err(error) if is_unknown(&error) => return Err(nothing.unwrap_or(error.into())),
-        undone => undone?,
-    };
-    let is_text = !context.json;
-    for volume in undone.volumes.iter().filter(|_| is_text) {
-        let text = format!("volume {volume} has its data again");
-        context.line_of_data(text).await?;
-    }
-    for note in undone.notes.iter().filter(|_| is_text) {
-        context.note_of_data(note).await?;
-    }
-    for item in undone.items.iter().filter(|_| is_text) {
-        context.out.line(format!("{item} is back"))?;
-    }
-    if undone.services.is_empty() {
-        if context.json {
-            context.out.json(&undone)?;
-        }
-        return Ok(Exit::Ok);
-    }
-    let targets: Vec<Target> = undone.services.into_iter().map(Target::new).collect();
-    progress::wait(&targets, &args.wait, context).await
-}
-
-/// A project is often named after its main service, and a copy of the project has that service too.
-async fn check_no_removed_namesake(
-    text: &str,
-    key: &ServiceKey,
-    context: &Context,
-) -> Result<(), Failure> {
-    if text.contains('/')
-        || context.namespace.is_some()
-        || deploy::namespace_here().is_some_and(|here| here == key.namespace())
-    {
-        return Ok(());
-    }
-    let known = context.client.projects().await.unwrap_or_default().projects;
-    let Some(removed) = known.iter().find(|one| {
-        one.removed_at.is_some()
-            && one.project.name.eq_ignore_ascii_case(text)
-            && one.project.namespace != key.namespace()
-    }) else {
-        return Ok(());
-    };
-    // Without such a service, the name means the project.
-    if context.client.rollout(key).await.is_err() {
-        return Ok(());
-    }
-    let message = format!("'{text}' is a removed project, and also the service {key}");
-    let hint = format!(
-        "`dunlin -n {} rollback {text}` brings back the project, and `dunlin rollback {key}` rolls the service back",
-        removed.project.namespace
-    );
-    Err(ClientError::Answered(ErrorBody::new(ErrorCode::Ambiguous, message).with_hint(hint)).into())
-}
-
-pub async fn back(args: &RollbackArgs, context: &mut Context) -> Result<Exit, Failure> {
-    if args.at.is_some() {
-        return bring_back(args, None, context).await;
-    }
-    let key = match context.service(&args.service).await {
-        // The name may be that of a volume, or of something that was removed.
-        Err(nothing) if args.to.is_none() => {
-            let is_volume =
-                args.service.contains('/') && context.exact_volume(&args.service).is_ok();
-            return bring_back(args, (!is_volume).then_some(nothing), context).await;
-        }
-        found => found?,
-    };
-    let Some(to) = &args.to else {
-        check_no_removed_namesake(&args.service, &key, context).await?;
-        let request = RolloutRequest {
-            step: RolloutStep::Rollback,
-            to: String::new(),
-            accept: args.risks.list(),
-            aborts: false,
-        };
-        match steer(&key, &request, context).await {
-            // A plain name that matches no service means `default`, which the caller may not be allowed.
-            Err(Failure::Client(error))
-                if is_unknown(&error)
-                    || (error.exit() == Exit::Forbidden && !args.service.contains('/')) =>
-            {
-                return bring_back(args, Some(error.into()), context).await;
-            }
-            steered => steered?,
-        };
-        let status = context.client.rollout(&key).await?;
-        // An update that some sites had not proven is skipped, so the target may be older than the user expects.
-        if !status.sites.is_empty() && !context.json {
-            let image = context.client.inspect(&key).await?.spec.image.clone();
-            let revision = show::short(&status.revision);
-            context
-                .out
-                .note(format!("all sites return to revision {revision} {image}").trim_end())?;
-        }
-        let target = Target::new(key).of_revision(status.revision).of_rollback();
-        return progress::wait(&[target], &args.wait, context).await;
-    };
-    let list = context.client.revisions(&key.template()).await?.revisions;
-    let entry = diff::find(&list, to)?;
-    let change = ServiceChange::Revision(entry.revision.clone());
-    deploy::update(
-        vec![key],
-        change,
-        Accepted::new(false, args.risks.list()),
-        &args.wait,
-        context,
-    )
-    .await
 }

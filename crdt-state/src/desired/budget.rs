@@ -105,6 +105,7 @@ fn adds(command: &Command, desired: &Desired, slack: usize) -> bool {
         | Command::Proven { .. }
         | Command::RunsOn { .. }
         | Command::Restores
+        | Command::PartOf(_)
         | Command::RestartInstance { .. }
         | Command::Hold { .. }
         | Command::Release { .. }

@@ -333,7 +333,8 @@ impl Document {
             let parts = self.largest_parts();
             return Err(Rejection::NoRoom { parts });
         }
-        self.registers(writes, author, now).map(Some)
+        let removal = super::Removal::among(commands);
+        self.registers(writes, removal, author, now).map(Some)
     }
 
     /// Stamps and signs the values, and stores each aspect's new register as a revision too. The next compaction drops
@@ -341,6 +342,7 @@ impl Document {
     fn registers(
         &self,
         writes: Writes,
+        removal: Option<&super::Removal>,
         author: &str,
         now: Now,
     ) -> Result<BTreeMap<String, Bytes>, Rejection> {
@@ -379,6 +381,8 @@ impl Document {
             register.seen = self.table.seen(&self.engine, &key);
             if matches!(key, Key::Ask(..)) && PastRun::is_stored_in(&register.value) {
                 register.past = register.value.take();
+            } else if let Some(removal) = removal.filter(|_| register.is_tombstone()) {
+                register.past = removal.stored_at(&key);
             }
             // A proposal also records virtual addresses, including those of services in namespaces that the author may
             // not write to. Leave those to a node that may.

@@ -95,7 +95,7 @@ pub(super) struct Register {
     /// The value; absent in a tombstone.
     #[serde(default, skip_serializing_if = "serde_json::Value::is_null")]
     pub(super) value: serde_json::Value,
-    /// What the tombstone of a request keeps of its run.
+    /// What the tombstone of a request keeps of its run, or that of another object of its [removal](super::Removal).
     #[serde(default, skip_serializing_if = "serde_json::Value::is_null")]
     pub(super) past: serde_json::Value,
 }

@@ -1,21 +1,70 @@
 //! The last state of removed objects, so that they can be restored.
 //!
 //! A tombstone leaves earlier versions in place: for seven days for services, and for [a day](REMOVED_ITEM_AGE_MS) for
-//! secrets and configs.
+//! secrets and configs. The tombstone itself names the operation that wrote it. So that record is written in the same
+//! change as the removal, and ends when the object returns.
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
+use super::command::Command;
 use super::confined::ConfinedSigner;
 use super::document::Document;
 use super::items::{Item, ItemValue, NewItem};
 use super::keys::{Aspect, Key};
-use super::register::newest;
+use super::register::{Stamp, newest};
 use super::table::ServiceCells;
 use super::value::{Cell, Value};
-use crate::model::{ItemKey, ItemKind, ServiceKey, ServiceSpec};
+use crate::model::{ItemKey, ItemKind, ServiceKey, ServiceSpec, VolumeId, template_namespace};
 
 /// How long the content of a removed secret or config is kept, in milliseconds.
 pub const REMOVED_ITEM_AGE_MS: u64 = 24 * 3_600_000;
+
+/// One operation that removes services, secrets and configs, in one change or in several.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Removal {
+    pub id: u64,
+    /// Whether it is a step of a deploy, and is undone with that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_of_deploy: bool,
+    /// The volumes that it removes or leaves without a project, apart from those that its services mount.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<VolumeId>,
+}
+
+impl Removal {
+    /// The tombstone of each service has the list, and must fit into a register.
+    pub const MAX_VOLUMES: usize = 200;
+
+    pub(super) fn among(commands: &[Command]) -> Option<&Self> {
+        commands.iter().find_map(|command| match command {
+            Command::PartOf(removal) => Some(removal),
+            _ => None,
+        })
+    }
+
+    /// The readers and writers of a tombstone may have no rights beyond its namespace.
+    fn within(mut self, namespace: &str) -> Self {
+        self.volumes
+            .retain(|volume| template_namespace(volume.namespace()) == namespace);
+        self.volumes.truncate(Self::MAX_VOLUMES);
+        self
+    }
+
+    /// What the tombstone under this key keeps.
+    pub(super) fn stored_at(&self, key: &Key) -> serde_json::Value {
+        let stored = match key {
+            Key::Service(service, Aspect::Spec) => self.clone().within(service.namespace()),
+            Key::Item(..) => Self {
+                id: self.id,
+                ..Self::default()
+            },
+            _ => return serde_json::Value::Null,
+        };
+        serde_json::to_value(stored).unwrap_or_default()
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Removed {
@@ -33,6 +82,10 @@ pub struct RemovedService {
     pub running: bool,
     /// It is a job that had not succeeded.
     pub is_unfinished: bool,
+    /// Orders removals, whatever the clocks of their nodes say.
+    pub stamp: Stamp,
+    /// `None` if the tombstone has no record.
+    pub removal: Option<Removal>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -41,6 +94,8 @@ pub struct RemovedItem {
     pub item: ItemKey,
     pub new: NewItem,
     pub signer: Option<Arc<ConfinedSigner>>,
+    /// The id of its [`Removal`].
+    pub removal: Option<u64>,
 }
 
 impl Document {
@@ -79,11 +134,16 @@ impl Document {
             replicas: before.replicas,
             running: before.running,
             is_unfinished: cells.was_unfinished(),
+            stamp: now.stamp,
+            removal: self
+                .removal(&aspect(Aspect::Spec))
+                .map(|removal| removal.within(key.namespace())),
         })
     }
 
     fn removed_item(&self, kind: ItemKind, item: &ItemKey) -> Option<RemovedItem> {
-        let cell: Cell<ItemValue> = self.last(&Key::Item(kind, item.clone()))?;
+        let key = Key::Item(kind, item.clone());
+        let cell: Cell<ItemValue> = self.last(&key)?;
         let whole = cell.item(&self.engine, self.table.voids(), (kind, item))?;
         let Item {
             stored,
@@ -96,6 +156,7 @@ impl Document {
             kind,
             item: item.clone(),
             signer,
+            removal: self.removal(&key).map(|removal| removal.id),
             new: NewItem {
                 stored,
                 boxes,
@@ -103,6 +164,12 @@ impl Document {
                 existing: Some(false),
             },
         })
+    }
+
+    fn removal(&self, key: &Key) -> Option<Removal> {
+        let values = self.engine.values(&key.to_string());
+        let tombstone = newest(self.table.voids().sift(values))?.1.ok()?;
+        serde_json::from_value(tombstone.past).ok()
     }
 
     /// The newest kept version that is not a tombstone.

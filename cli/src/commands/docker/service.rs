@@ -6,7 +6,7 @@ use dunlin_api::{Exit, ServiceChange};
 use super::{Words, run_as, words};
 use crate::commands::deploy::{self};
 use crate::commands::sharing::ShareArgs;
-use crate::commands::{inspect, logs, ls, ps, rm, rollout, run as create, scale};
+use crate::commands::{inspect, logs, ls, ps, rm, rollback, run as create, scale};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::progress::WaitArgs;
@@ -38,7 +38,7 @@ pub enum ServiceCommand {
     /// Change a service's image, or restart it
     Update(UpdateArgs),
     /// Return to an earlier revision (`dunlin rollback`)
-    Rollback(rollout::RollbackArgs),
+    Rollback(rollback::RollbackArgs),
     /// Remove services (`dunlin rm`)
     #[command(visible_alias = "remove")]
     Rm(rm::RmArgs),
@@ -79,7 +79,7 @@ pub async fn run(args: &ServiceArgs, context: &mut Context) -> Result<Exit, Fail
         ServiceCommand::Scale(args) => scale::run(args, context).await,
         ServiceCommand::Create(args) => create::run(args, context).await,
         ServiceCommand::Update(args) => update(args, context).await,
-        ServiceCommand::Rollback(args) => rollout::back(args, context).await,
+        ServiceCommand::Rollback(args) => rollback::run(args, context).await,
         ServiceCommand::Rm(args) => rm::run(args, context).await,
     }
 }

@@ -18,6 +18,9 @@ async fn the_daemon_derives_the_specification() {
             "POST /v1/update" => {
                 Answer::error(&ErrorBody::new(ErrorCode::Conflict, "it has changed"))
             }
+            "POST /v1/rollback" => {
+                Answer::error(&ErrorBody::new(ErrorCode::NoSuchRoute, "no such route"))
+            }
             _ => Answer::json(
                 &json!({"revisions": [{"revision": "aaaaaaaa", "at": 1, "author": "", "current": false, "spec": {}}]}),
             ),

@@ -106,6 +106,28 @@ pub fn for_volume(
     id: Option<&str>,
     kept: &[Kept],
 ) -> Result<Option<Kept>, VolumeError> {
+    let chosen = for_stopped_volume(engine, volume, id, kept)?;
+    chosen
+        .iter()
+        .try_for_each(|data| check_free(engine, data))?;
+    Ok(chosen)
+}
+
+/// Fails if a replica uses the data that this copy would replace.
+pub fn check_free(engine: &Engine, (_, data): &Kept) -> Result<(), VolumeError> {
+    if data.kind == CopyKind::Discarded {
+        return Ok(());
+    }
+    create::check_unused(engine, &data.volume)
+}
+
+/// What [`for_volume`] will choose once the volume's services are stopped.
+pub fn for_stopped_volume(
+    engine: &Engine,
+    volume: &VolumeId,
+    id: Option<&str>,
+    kept: &[Kept],
+) -> Result<Option<Kept>, VolumeError> {
     let cluster = engine.cluster();
     let kept: Vec<_> = kept
         .iter()
@@ -154,9 +176,6 @@ pub fn for_volume(
             volume.clone(),
             chosen.copy.place.clone(),
         ));
-    }
-    if unused.is_none() {
-        create::check_unused(engine, volume)?;
     }
     let kind = unused
         .as_ref()
@@ -245,7 +264,7 @@ pub fn locally(asked: &KeptData, own: &[KeptData]) -> Vec<(KeptData, Content)> {
     .collect()
 }
 
-/// The next step back of the namespace's other volumes, on any node, that a restore has brought to the same moment as this
+/// The next step back of the namespace's other volumes, on any node, that a restore or a copy has brought to the same moment as this
 /// one. They stay together through further rollbacks.
 pub fn restored_with(
     engine: &Engine,
@@ -262,7 +281,7 @@ pub fn restored_with(
             && LastStep::of(engine, other, kept).is_some_and(|theirs| own.is_with(&theirs))
     });
     others
-        .filter_map(|other| for_volume(engine, other, None, kept).transpose())
+        .filter_map(|other| for_stopped_volume(engine, other, None, kept).transpose())
         .collect()
 }
 
@@ -280,7 +299,7 @@ impl LastStep {
         let moment = |line: &Lineage| line.ancestors.iter().find_map(|fork| fork.at);
         let line = history::active(engine, volume)?;
         let (to, from) = match line.cause {
-            Cause::Restore => (line.ancestors.first()?.at, None),
+            Cause::Restore | Cause::Import => (line.ancestors.first()?.at, None),
             Cause::Rollback => {
                 let all = kept.iter().map(|(_, data)| data);
                 let undone =

@@ -209,7 +209,7 @@ impl Engine {
         };
         match command {
             _ if !view.is_leaf() => true,
-            Command::Restores => true,
+            Command::Restores | Command::PartOf(_) => true,
             Command::SetAvailability { node, .. }
             | Command::SetWindows { node, .. }
             | Command::SetLabels { node, .. } => view.is_peer(*node),

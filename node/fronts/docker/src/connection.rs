@@ -1,14 +1,17 @@
 //! Serves one connection, wherever it comes from.
 
 use std::convert::Infallible;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use dunlin_base::Caller;
 use dunlin_base::streams::Stream;
+use dunlin_base::{Caller, new_removal};
 use dunlin_state::model::NodeId;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::upgrade::OnUpgrade;
+use hyper::{Method, Request};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, copy_buf, split};
 use tokio::sync::{mpsc, oneshot};
@@ -41,8 +44,18 @@ pub(crate) type Hijack = (OnUpgrade, Stream);
 
 pub async fn serve(front: Docker, access: Access, stream: Stream) {
     let (hijack, mut hijacked) = mpsc::channel::<Hijack>(1);
-    let service = service_fn(move |request| {
-        let exchange = Exchange::new(front.clone(), access.clone(), request, hijack.clone());
+    let removal = Mutex::new(new_removal());
+    let service = service_fn(move |request: Request<Incoming>| {
+        // `docker stack rm` lists the objects, and then deletes one after the other. That is one operation.
+        let mut removal = removal.lock().unwrap_or_else(PoisonError::into_inner);
+        if request.method() != Method::DELETE {
+            *removal = new_removal();
+        }
+        let access = Access {
+            caller: access.caller.removing(removal.clone()),
+            ..access.clone()
+        };
+        let exchange = Exchange::new(front.clone(), access, request, hijack.clone());
         async { Ok::<_, Infallible>(Box::pin(router::answer(exchange)).await) }
     });
     let connection = http1::Builder::new()

@@ -264,7 +264,7 @@ impl Project {
                 }
                 li hidden[!self.history.can_roll_back] {
                     (button(frame, ("rollback", "Roll back"), &self.history.basis, &back))
-                    (command(format!("dunlin project rollback {project}")))
+                    (command(format!("dunlin rollback {project}")))
                 } }
                 li {
                     div.links {

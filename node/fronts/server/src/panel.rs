@@ -17,6 +17,7 @@ pub(crate) mod openid;
 mod pages;
 mod projects;
 mod reader;
+mod rollback;
 mod settings;
 mod shell;
 mod site;

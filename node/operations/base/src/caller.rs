@@ -163,7 +163,7 @@ impl Caller {
     pub fn going_back(self) -> Self {
         Self {
             is_going_back: true,
-            consent: self.consent.and_kinds(&dunlin_core::risks::OF_ROLLBACKS),
+            consent: self.consent.and(dunlin_core::risks::OF_ROLLBACKS, false),
             ..self
         }
     }

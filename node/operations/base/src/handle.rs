@@ -281,6 +281,7 @@ impl EngineHandle {
         assumed: Assumed,
     ) -> Result<bool, Unanswered> {
         commands.extend(caller.is_going_back.then_some(Command::Restores));
+        commands.extend(caller.record_of(&commands));
         let commands = self.check(caller, commands).await?;
         let author = caller.author();
         let (reply, answer) = oneshot::channel();

@@ -28,6 +28,6 @@ pub mod turns;
 pub mod twins;
 pub mod views;
 
-pub use caller::{ByteStream, Call, Caller, SavedCaller, Upload};
+pub use caller::{ByteStream, Call, Caller, SavedCaller, Upload, new_removal};
 pub use context::Context;
 pub use failure::{Answer, Failure};

@@ -1,9 +1,11 @@
-//! Brings what earlier releases have stored about backups up to date.
+//! Reads what earlier releases have stored about backups and removals.
 
 use std::fs;
 
 use dunlin_base::operations::{Entry, Recorded};
 use dunlin_base::{Caller, Context};
+use dunlin_core::risks::{Before, TOGETHER_MS, contemporaries};
+use dunlin_state::desired::RemovedService;
 
 /// The folder in which release 0.3.0 kept the `after` commands that it owed.
 const OWED_COMMANDS: &str = "backup-commands";
@@ -25,4 +27,22 @@ pub(crate) async fn journal_owed_commands<Owed: Recorded>(context: &Context) {
             let _left = fs::remove_file(file.path());
         }
     }
+}
+
+/// Earlier releases did not record which services went together. Their manual promises the latest series of removals,
+/// which a gap of ten minutes ends.
+pub(crate) fn last_series(
+    cluster: &impl Before,
+    mut removed: Vec<&RemovedService>,
+) -> Vec<RemovedService> {
+    removed.retain(|one| one.removal.is_none());
+    removed.sort_by_key(|one| std::cmp::Reverse(one.at));
+    let gap = removed
+        .windows(2)
+        .position(|pair| pair[0].at - pair[1].at > TOGETHER_MS);
+    removed.truncate(gap.map_or(removed.len(), |at| at + 1));
+    contemporaries(cluster, removed)
+        .into_iter()
+        .cloned()
+        .collect()
 }

@@ -6,13 +6,13 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use dunlin_api::{
-    ChangeReport, ErrorCode, HistoryEntry as Change, RevisionEntry, RevisionList, RolloutStatus,
+    ChangeReport, ErrorBody, ErrorCode, HistoryEntry as Change, RevisionEntry, RevisionList, RolloutStatus,
     RolloutStep, op,
 };
 use dunlin_base::views::rollouts::BY;
-use dunlin_base::{Answer, Call, Failure};
+use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
-use dunlin_state::desired::{Aspect, Command, HistoryEntry, RolloutChange, read_spec, revision_of};
+use dunlin_state::desired::{Aspect, Command, HistoryEntry, Previous, RolloutChange, read_spec, revision_of};
 use dunlin_state::model::{
     Claim, Mode, Outcome, Phase, RunId, ServiceKey, ServiceSpec, Slot, Trial,
 };
@@ -50,75 +50,125 @@ async fn check_hook(context: &Services, service: &ServiceKey) -> Answer<()> {
 
 pub async fn steer(context: &Services, call: Call<op::Steer>) -> Answer<ChangeReport> {
     let (caller, service, request) = (call.caller, call.target, call.body);
-    let (caller, mut commands) = (caller.accepting(&request.accept, false), Vec::new());
+    let caller = caller.accepting(&request.accept, false);
     let by = Some(format!("{BY}{}", caller.author()));
     if service.is_instance() {
         return holds::steer(context, &caller, &service, request.step).await;
     }
-    let mut notes = Vec::new();
     let is_restart = |engine: &Engine, key: &ServiceKey| {
         Some(engine.desired().services.get(key)?.rollout.is_restart())
     };
     // The end of a restart changes no version, and so needs no checks.
     let ends_restart = request.aborts && context.about(service.clone(), is_restart).await?;
-    let undoes = request.step == RolloutStep::Rollback && !ends_restart;
-    if undoes {
-        let is_undone = |engine: &Engine, key: &ServiceKey| {
-            let rollout = engine.desired().services.get(key)?.rollout.last_update();
-            Some(rollout.unattended && rollout.is_rollback)
-        };
-        let asked = service.clone();
-        if context
-            .engine
-            .ask(move |engine| is_undone(engine, &asked))
-            .await?
-            == Some(true)
-        {
-            return Err(Failure::new(
-                ErrorCode::Refused,
-                format!(
-                    "the previous revision of {service} is an automatic update that failed; choose one of `dunlin diff {service} --list` with --to"
-                ),
-            ));
-        }
-        check_hook(context, &service).await?;
-        check_secrets(context, &service).await?;
-        notes = Box::pin(mounts::check_rollback(context, &caller, &service, None)).await?;
-        // Otherwise the next member would take the bad version as soon as this one is well again.
-        let asked = service.clone();
-        for service in context
-            .engine
-            .ask(move |engine| engine.waiting_members(&asked))
-            .await?
-        {
-            let change = RolloutChange::Rollback { reason: by.clone() };
-            commands.push(Command::Rollout {
-                service,
-                revision: None,
-                change,
-            });
-        }
-    }
-    let restoration = match undoes {
-        true => Box::pin(Restoration::plan(context, &caller, &service, None)).await?,
-        false => Restoration::default(),
+    let change = match request.step {
+        RolloutStep::Pause => RolloutChange::Pause { reason: by },
+        RolloutStep::Resume => RolloutChange::Resume,
+        RolloutStep::Promote if request.to.is_empty() => RolloutChange::Promote,
+        RolloutStep::Promote | RolloutStep::Widen => RolloutChange::Widen(request.to),
+        RolloutStep::Rollback if ends_restart => RolloutChange::Rollback { reason: by },
+        RolloutStep::Rollback => return Box::pin(undo(context, &caller, service, false)).await,
     };
     let command = Command::Rollout {
         service,
         revision: None,
-        change: match request.step {
-            RolloutStep::Pause => RolloutChange::Pause { reason: by },
-            RolloutStep::Resume => RolloutChange::Resume,
-            RolloutStep::Promote if request.to.is_empty() => RolloutChange::Promote,
-            RolloutStep::Promote | RolloutStep::Widen => RolloutChange::Widen(request.to),
-            RolloutStep::Rollback if undoes => RolloutChange::Undo { reason: by },
-            RolloutStep::Rollback => RolloutChange::Rollback { reason: by },
-        },
+        change,
     };
-    commands.push(command);
-    let mut report = restoration.write_with(context, &caller, commands).await?;
+    context.change_with_notes(&caller, vec![command]).await
+}
+
+/// Returns a service to the version before its last update.
+pub(crate) async fn undo(
+    context: &Services,
+    caller: &Caller,
+    service: ServiceKey,
+    keeps_passwords: bool,
+) -> Answer<ChangeReport> {
+    if service.is_instance() {
+        return holds::steer(context, caller, &service, RolloutStep::Rollback).await;
+    }
+    if is_undone(context, &service).await? {
+        return Ok(ChangeReport {
+            changed: false,
+            notes: vec![format!("{service} is rolled back already")],
+        });
+    }
+    check_hook(context, &service).await?;
+    check_secrets(context, &service).await?;
+    let notes = Box::pin(mounts::check_rollback(context, caller, &service, None)).await?;
+    let reason = Some(format!("{BY}{}", caller.author()));
+    // Otherwise the next member would take the bad version as soon as this one is well again.
+    let asked = service.clone();
+    let waiting = move |engine: &Engine| engine.waiting_members(&asked);
+    let mut commands = Vec::new();
+    for member in context.engine.ask(waiting).await? {
+        commands.extend(keeps_passwords.then(|| keep_passwords(member.clone())));
+        commands.push(Command::Rollout {
+            service: member,
+            revision: None,
+            change: RolloutChange::Rollback {
+                reason: reason.clone(),
+            },
+        });
+    }
+    let restoration = Box::pin(Restoration::plan(context, caller, &service, None)).await?;
+    commands.extend(keeps_passwords.then(|| keep_passwords(service.clone())));
+    commands.push(Command::Rollout {
+        service,
+        revision: None,
+        change: RolloutChange::Undo { reason },
+    });
+    let mut report = restoration.write_with(context, caller, commands).await?;
     report.notes.extend(notes);
     Ok(report)
+}
+
+pub(crate) fn keep_passwords(service: ServiceKey) -> Command {
+    Command::Rollout {
+        service,
+        revision: None,
+        change: RolloutChange::KeepPasswords,
+    }
+}
+
+/// Whether the service has gone back by itself. Its previous revision is then the one that has failed.
+async fn is_undone(context: &Services, service: &ServiceKey) -> Answer<bool> {
+    let find = |engine: &Engine, key: &ServiceKey| {
+        Some(engine.desired().services.get(key)?.rollout.clone())
+    };
+    let rollout = context.about(service.clone(), find).await?;
+    let update = rollout.last_update();
+    let what = if update.unattended && update.is_rollback {
+        "an automatic update that failed"
+    } else if update.is_undone_automatically() && update.paused {
+        "the update that failed, and the way back from it has failed too"
+    } else {
+        return Ok(update.is_undone_automatically());
+    };
+    Err(Failure::new(
+        ErrorCode::Refused,
+        format!(
+            "the previous revision of {service} is {what}; choose one of `dunlin diff {service} --list` with --to"
+        ),
+    ))
+}
+
+/// A revision that the service has had.
+pub(crate) async fn revision(
+    context: &Services,
+    key: &ServiceKey,
+    revision: &str,
+) -> Answer<Previous> {
+    let asked = key.clone();
+    let list = move |engine: &Engine| trace(engine.history(&asked), None);
+    let mut list = context.engine.ask(list).await?.into_iter();
+    let earlier = list.find(|entry| entry.revision == revision).ok_or_else(|| {
+        let body = ErrorBody::new(ErrorCode::Refused, "this revision is not kept any more");
+        Failure(body.with_hint(format!("`dunlin diff {key} --list` shows those that are")))
+    })?;
+    Ok(Previous {
+        spec: earlier.spec.into(),
+        revision: earlier.revision,
+    })
 }
 
 /// Refuses a rollback to a revision whose secret was removed. The running replicas would stay, but none could replace them.
@@ -234,6 +284,7 @@ fn look(engine: &Engine, key: &ServiceKey) -> Option<RolloutStatus> {
         canary: rollout.canary,
         rollback: rollout.is_rollback && !rollout.is_held,
         held: rollout.is_held,
+        stays: engine.why_stays(key).map(|stay| stay.to_string()),
         reason: rollout.reason.clone(),
         wanted: match service.spec.mode {
             Mode::Replicated => service.wanted_replicas(),

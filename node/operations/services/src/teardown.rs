@@ -10,12 +10,13 @@ use dunlin_base::handle::Assumed;
 use dunlin_base::operations::{
     Absence, Entry, Hold, POLL, Procedure, Recorded, Resumed, names, superseded, take_turn,
 };
-use dunlin_base::{Answer, Call, Caller, Context, Failure, views};
+use dunlin_base::{Answer, Call, Caller, Context, Failure, new_removal, views};
 use dunlin_core::data::ending::{self, Remains};
 use dunlin_core::engine::Engine;
+use dunlin_data::operations::undo::owner;
 use dunlin_data::operations::volumes;
 use dunlin_deploy::stop_order;
-use dunlin_state::desired::Command;
+use dunlin_state::desired::{Command, Removal};
 use dunlin_state::model::{
     DockerRecord, ItemKey, ItemKind, Keys, Network, ServiceKey, UnfinishedOperation, Verb, VolumeId,
 };
@@ -42,6 +43,9 @@ pub(crate) struct Teardown {
     written: usize,
     /// The revisions that the caller meant.
     revisions: BTreeMap<ServiceKey, String>,
+    /// What its tombstones record, so that one rollback brings all of it back.
+    #[serde(default = "new_removal")]
+    record: Removal,
     /// The number of stages whose replicas this daemon has waited for.
     #[serde(skip)]
     awaited: usize,
@@ -130,7 +134,7 @@ impl Procedure for Teardown {
 
     async fn perform(&mut self, context: &Services, caller: &Caller, step: Step) -> Answer<()> {
         let (caller, began) = (
-            &caller.to(verb(&self.request)),
+            &caller.to(verb(&self.request)).removing(self.record.clone()),
             *self.began.get_or_insert_with(Instant::now),
         );
         match step {
@@ -183,6 +187,18 @@ async fn network_user(
         Some((network.name().to_owned(), user.clone()))
     });
     Ok(found.await?)
+}
+
+async fn record_of(context: &Services, request: &TeardownRequest) -> Answer<Removal> {
+    let mut record = new_removal();
+    if request.remove {
+        let request = request.clone();
+        let find = move |engine: &Engine| {
+            owner::unmounted_volumes(engine, &request.services, &request.volumes)
+        };
+        record.volumes = context.engine.ask(find).await?;
+    }
+    Ok(record)
 }
 
 fn verb(request: &TeardownRequest) -> Verb {
@@ -249,6 +265,7 @@ impl Teardown {
             }];
         }
         Ok(Self {
+            record: record_of(context, &request).await?,
             request,
             stages,
             written: 0,
@@ -257,6 +274,12 @@ impl Teardown {
             began: None,
             report: None,
         })
+    }
+
+    /// A rollback of the deploy undoes this removal.
+    pub(crate) fn of_deploy(mut self) -> Self {
+        self.record.is_of_deploy = true;
+        self
     }
 
     fn services(&self) -> &[ServiceKey] {

@@ -15,7 +15,7 @@ use dunlin_deploy::{builds, pin};
 use dunlin_images::operations::look_up_all;
 
 use dunlin_state::desired::{Command, RolloutChange, Service};
-use dunlin_state::model::{ImageRef, RiskKind, RuntimeKind, ServiceKey, ServiceSpec};
+use dunlin_state::model::{ImageRef, RuntimeKind, ServiceKey, ServiceSpec};
 
 use crate::projects::configs::Restoration;
 use crate::replace::ReplaceRequest;
@@ -210,8 +210,7 @@ async fn write_exactly(
     deploy: DeployRequest,
     is_rollback: bool,
 ) -> Answer<DeployReport> {
-    let own: &[RiskKind] = if is_rollback { &OF_ROLLBACKS } else { &[] };
-    let caller = &caller.accepting_kinds(own);
+    let caller = &caller.accepting(if is_rollback { OF_ROLLBACKS } else { "" }, false);
     let mut units = changes::units(&deploy, caller)?;
     let (mut restoration, mut folders) = (Restoration::default(), Vec::new());
     let accepting = caller.accepting(&deploy.accept, false);

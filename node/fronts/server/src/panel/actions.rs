@@ -12,7 +12,7 @@ use dunlin_api::{
     ScaleRequest, ServiceChange, ServiceList, SilenceRequest, UpdateRequest, op, routes,
 };
 use dunlin_base::clock::wall_millis;
-use dunlin_panel::Found;
+use dunlin_panel::{Fields, Found};
 use dunlin_state::model::{Availability, ImageRef, ItemKey, ServiceKey};
 use serde::Deserialize;
 use serde_json::json;
@@ -36,6 +36,9 @@ pub(super) struct Pressed {
     act: String,
     replicas: Option<u32>,
     revision: String,
+    basis: String,
+    accept: String,
+    keep_passwords: String,
     node: String,
 
     receiver: String,
@@ -62,6 +65,17 @@ pub(super) async fn service(
 ) -> Answer<Response> {
     reader.check(&form.token)?;
     let key = key(&reader, path)?;
+    if matches!(form.act.as_str(), "rollback" | "back") {
+        let fields = [
+            ("do", form.act),
+            ("revision", form.revision),
+            ("basis", form.basis),
+            ("accept", form.accept),
+            ("keep_passwords", form.keep_passwords),
+        ];
+        let fields = Fields(fields.map(|(name, value)| (name.to_owned(), value)).into());
+        return super::rollback::service(&reader, &key, &fields).await;
+    }
     let done = change(&reader.api, &key, &form).await;
     done.map_err(|error| reader.trouble(error))?;
     Ok(back(&format!("/services/{}/{}", key.namespace(), key.name())).into_response())
@@ -102,10 +116,8 @@ async fn change(api: &Api, key: &ServiceKey, form: &Pressed) -> Done {
             .map(drop),
         "pause" => steer(RolloutStep::Pause).await,
         "resume" => steer(RolloutStep::Resume).await,
-        "rollback" => steer(RolloutStep::Rollback).await,
         "restart" => update(api, key, ServiceChange::Restart { pull: false }).await,
         "update" => update(api, key, ServiceChange::NewestImage).await,
-        "back" => update(api, key, ServiceChange::Revision(form.revision.clone())).await,
         other => Err(unknown(other)),
     }
 }

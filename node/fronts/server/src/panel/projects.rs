@@ -7,8 +7,8 @@ use axum::extract::Path;
 use axum::response::{IntoResponse, Response};
 use dunlin_api::{
     ConvergenceQuery, ErrorBody, ErrorCode, LogQuery, LogRecord, Operation as _, ProjectKey,
-    ProjectSummary, RollbackQuery, ServiceQuery, ServiceSummary, SyncRequest, TeardownRequest,
-    UndoRequest, op,
+    ProjectSummary, ServiceQuery, ServiceSummary, SyncRequest, TeardownRequest,
+    op,
 };
 use dunlin_deploy::{PROJECT_LABEL, ProjectParts};
 use dunlin_panel::{Fields, Notice, Project, Projects, project_path};
@@ -201,6 +201,9 @@ pub(super) async fn act(
     Posted(reader, fields): Posted,
 ) -> Answer<Response> {
     let project = reader.target(&path)?;
+    if matches!(fields.get("do"), "rollback" | "undo") {
+        return super::rollback::project(&reader, &project, &fields).await;
+    }
     let (notes, path) = (
         reader.or_trouble(perform(&reader.api, &project, &fields).await)?,
         project_path(&project),
@@ -218,28 +221,7 @@ async fn perform(
     fields: &Fields,
 ) -> Result<Vec<String>, ErrorBody> {
     match fields.get("do") {
-        "rollback" => {
-            return Ok(api
-                .query::<op::RollBackProject>(
-                    project,
-                    &RollbackQuery {
-                        accept: String::new(),
-                        basis: fields.given("subject"),
-                    },
-                )
-                .await?
-                .notes);
-        }
         "remove" => return remove(api, project, fields.has("volumes")).await,
-        "undo" => {
-            let request = UndoRequest {
-                accept: String::new(),
-                name: project.name.clone(),
-                namespace: Some(project.namespace.clone()),
-                copy: None,
-            };
-            api.submit::<op::Undo>(&(), &request).await?;
-        }
         "stop" => {
             let services = services(api, project)
                 .await?

@@ -3,7 +3,7 @@
 use axum::extract::Path;
 use axum::response::{IntoResponse, Response};
 use dunlin_api::{
-    BackupOrder, ErrorBody, ErrorCode, Operation as _, ProjectKey, RestoreOrder, UndoRequest,
+    BackupOrder, ErrorBody, ErrorCode, Operation as _, ProjectKey, RestoreOrder,
     Volume, VolumeTarget, op,
 };
 use dunlin_panel::{Fields, VolumePage, volume_path};
@@ -88,18 +88,7 @@ pub(super) async fn act(
             .await;
         }
         "promote" => api.query::<op::PromoteVolume>(&id, &forced).await.map(drop),
-        "undo" => api
-            .submit::<op::Undo>(
-                &(),
-                &UndoRequest {
-                    accept: String::new(),
-                    name: id.to_string(),
-                    namespace: None,
-                    copy,
-                },
-            )
-            .await
-            .map(drop),
+        "undo" => return super::rollback::volume(&reader, &id, &fields).await,
         "empty" => {
             reader.or_trouble(check_lost(api, &id).await)?;
             api.query::<op::CreateVolume>(&id, &forced).await.map(drop)

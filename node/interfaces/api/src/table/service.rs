@@ -3,6 +3,11 @@
 #[doc(hidden)]
 #[macro_export]
 macro_rules! service_rows { ($($before:tt)*) => { $crate::operations! { $($before)*
+    /// Undoes the last operation on a project, service or volume: a deploy, a removal or a restore.
+    RollBack: POST "/v1/rollback" in "services" needs Write,
+        json(body RollbackRequest) -> RollbackReport,
+        by dunlin_services::rollback::roll_back, client roll_back;
+
     /// Restores removed objects. Services are kept for seven days; secrets, configs and data for one day.
     Undo: POST "/v1/undo" in "services" needs Write,
         json(body UndoRequest) -> Undone,

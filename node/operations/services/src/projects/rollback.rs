@@ -1,5 +1,7 @@
 //! Takes a project back to an earlier version of its stored files.
 
+pub(crate) mod outlook;
+mod passwords;
 mod steps;
 
 use dunlin_api::{DeployReport, ErrorCode, op};

@@ -7,7 +7,7 @@ use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::data::backups::{RollbackRecord, RollbackState, open_rollback};
 use dunlin_data::operations::backups::{Lines, before_undone_update, before_update};
 use dunlin_state::desired::Command;
-use dunlin_state::model::{ItemKind, ProjectKey, ServiceKey};
+use dunlin_state::model::{ItemKind, ProjectKey, RiskKind, ServiceKey};
 use tokio::time::Instant;
 
 use super::planner::broken;
@@ -167,18 +167,11 @@ pub async fn roll_back(context: &Services, call: Call<op::RollBackData>) -> Answ
         is_touched,
         turn: Some(turn),
     };
+    // The restored data has the earlier passwords.
+    let accept = format!("{},{}", call.body.accept, RiskKind::ChangedPassword.name());
     let work = match plan.basis {
-        Some(_) => {
-            Box::pin(Rollback::plan(
-                context,
-                &caller,
-                project,
-                plan.basis,
-                call.body.accept,
-            ))
-            .await?
-        }
-        None => Rollback::of_data_alone(project, call.body.accept),
+        Some(_) => Box::pin(Rollback::plan(context, &caller, project, plan.basis, accept)).await?,
+        None => Rollback::of_data_alone(project, accept),
     };
     answer.report = Some(work.with(data).run(context, &caller).await?);
     Ok(answer)

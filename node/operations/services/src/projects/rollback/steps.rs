@@ -19,7 +19,7 @@ use dunlin_state::model::{ContentId, ProjectKey, UnfinishedOperation};
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedMutexGuard;
 
-use super::{nothing, rollbacks};
+use super::{nothing, passwords, rollbacks};
 use crate::projects::configs::Restoration;
 use crate::projects::stored::{Stored, job, outdated};
 use crate::projects::{Terms, deploy, with_data};
@@ -30,6 +30,8 @@ pub(crate) struct Rollback {
     project: ProjectKey,
     /// The risks that the caller has accepted.
     accept: String,
+    #[serde(default)]
+    keeps_passwords: bool,
     /// Absent if only the data goes back.
     target: Option<Target>,
     data: Option<WithData>,
@@ -278,26 +280,50 @@ impl Rollback {
         basis: Option<String>,
         accept: String,
     ) -> Answer<Self> {
-        let caller = &caller.accepting(&accept, false).going_back();
+        let work = Self::of_data_alone(project, accept);
+        work.aim(context, caller, basis).await
+    }
+
+    /// Like [`Self::plan`], but the earlier version gets the present passwords.
+    pub(crate) async fn keeping_passwords(
+        context: &Services,
+        caller: &Caller,
+        project: ProjectKey,
+        basis: Option<String>,
+        accept: String,
+    ) -> Answer<Self> {
+        let work = Self {
+            keeps_passwords: true,
+            ..Self::of_data_alone(project, accept)
+        };
+        work.aim(context, caller, basis).await
+    }
+
+    async fn aim(self, context: &Services, caller: &Caller, basis: Option<String>) -> Answer<Self> {
+        let project = &self.project;
+        let caller = &caller.accepting(&self.accept, false).going_back();
         let desired = context
             .engine
             .ask(|engine| engine.desired().clone())
             .await?;
-        let stored = Stored::read(context, &project).await?;
+        let stored = Stored::read(context, project).await?;
         if basis.is_some_and(|basis| basis != stored.history().basis) {
             return Err(outdated());
         }
-        let previous = stored.previous().ok_or_else(|| nothing(&project))?;
+        let previous = stored.previous().ok_or_else(|| nothing(project))?;
         let (version, commands) = rollbacks(&stored, previous, caller);
         // Other faults of the files need not keep the services from going back.
-        if let Ok(kept) = stored.files(version)?
+        if let Ok(kept) = self.files(context, caller, &stored, version).await?
             && let Ok(planned) = deploy_again(context, caller, (&stored, version), kept, true).await
             && let Some(question) = planned.plan.and_then(|plan| plan.question)
             && !question.is_accepted(&caller.consent)
         {
             return Err(Failure(question));
         }
-        let mut notes = context.engine.warnings(caller, commands.clone()).await?;
+        let mut notes = context
+            .engine
+            .warnings(caller, self.completed(&commands))
+            .await?;
         let mut folders = BTreeSet::new();
         for command in &commands {
             if let Command::Rollout { service, .. } = command {
@@ -314,14 +340,39 @@ impl Rollback {
             target: Some(Target {
                 previous,
                 version,
-                files: files_of(&desired, &project),
+                files: files_of(&desired, project),
             }),
             report: DeployReport {
                 notes,
                 ..DeployReport::default()
             },
-            ..Self::of_data_alone(project, accept)
+            ..self
         })
+    }
+
+    /// The files that are deployed again, or why there are none.
+    async fn files(
+        &self,
+        context: &Services,
+        caller: &Caller,
+        stored: &Stored,
+        version: usize,
+    ) -> Answer<Result<Box<Kept>, &'static str>> {
+        let mut files = stored.files(version)?;
+        if let Ok(kept) = &mut files
+            && self.keeps_passwords
+        {
+            Box::pin(passwords::keep(context, caller, stored, kept)).await?;
+        }
+        Ok(files)
+    }
+
+    /// The rollbacks of services, each after the command that keeps its passwords.
+    fn completed(&self, rollbacks: &[Command]) -> Vec<Command> {
+        let services = rollbacks.iter().filter_map(Command::service);
+        let keeps = services.filter(|_| self.keeps_passwords).cloned();
+        let keeps = keeps.map(crate::rollouts::keep_passwords);
+        keeps.chain(rollbacks.iter().cloned()).collect()
     }
 
     /// For a project whose services are rolled back already.
@@ -329,6 +380,7 @@ impl Rollback {
         Self {
             project,
             accept,
+            keeps_passwords: false,
             target: None,
             data: None,
             phase: Phase::Revert,
@@ -374,7 +426,8 @@ impl Rollback {
     ) -> Answer<Phase> {
         let stored = self.stored(context, target).await?;
         let (_, commands) = rollbacks(&stored, target.previous, caller);
-        let restoration = match stored.files(target.version)? {
+        let commands = self.completed(&commands);
+        let restoration = match self.files(context, caller, &stored, target.version).await? {
             Ok(kept) => Restoration::of_project(context, caller, &stored.versions, &kept).await?,
             Err(_) => Restoration::default(),
         };
@@ -397,7 +450,7 @@ impl Rollback {
         target: Target,
     ) -> Answer<Phase> {
         let stored = self.stored(context, target).await?;
-        match stored.files(target.version)? {
+        match self.files(context, caller, &stored, target.version).await? {
             Ok(kept) => {
                 let deployed =
                     deploy_again(context, caller, (&stored, target.version), kept, false).await;

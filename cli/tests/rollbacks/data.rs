@@ -1,0 +1,94 @@
+//! A rollback replaces live data only on request.
+
+use std::process::Stdio;
+
+use super::*;
+use crate::daemon::base;
+
+/// Both volumes had "live" before a restore gave them "saved".
+fn restored(mut db: Value) -> Shop {
+    let shop = Shop::new();
+    let target = shop.folder.path().join("target");
+    shop.run(&format!("backup target add t {}", target.display()))
+        .expect(0, &[]);
+    for version in ["1", "2"] {
+        db["environment"]["VERSION"] = json!(version);
+        shop.deploy(&json!({"db": db, "files": database("data2")}), "")
+            .expect(0, &[]);
+    }
+    let fill = |rows| ["data", "data2"].map(|volume| shop.fill(volume, rows));
+    fill("saved");
+    shop.run("backup run shop").expect(0, &[]);
+    fill("live");
+    for line in ["stop shop", "backup restore shop", "start shop"] {
+        shop.run(line).expect(0, &[]);
+    }
+    assert_eq!([shop.rows("data"), shop.rows("data2")], ["saved"; 2]);
+    shop
+}
+
+#[test]
+fn a_restore_is_undone_before_the_deploy_that_preceded_it() {
+    let shop = restored(database("data"));
+    let other = shop.other_node();
+    for line in ["rollback shop", "rollback shop/shop_data"] {
+        let said = ["Undoing the restore", "would replace the data", "--data"];
+        run(&other, line).expect(6, &said);
+    }
+    assert_eq!(shop.rows("data"), "saved");
+    run(&other, "rollback shop --data").expect(0, &[]);
+    assert_eq!([shop.rows("data"), shop.rows("data2")], ["live"; 2]);
+    assert_eq!(shop.versions(&["db", "files"]), "2 1");
+
+    shop.run("rollback shop").expect(0, &["Undoing the deploy"]);
+    assert_eq!([shop.versions(&["db"]), shop.rows("data")], ["1", "live"]);
+}
+
+#[test]
+fn a_later_deploy_is_undone_before_the_restore() {
+    let shop = restored(database("data"));
+    let mut db = database("data");
+    db["environment"]["VERSION"] = json!("3");
+    shop.deploy(&json!({"db": db, "files": database("data2")}), "")
+        .expect(0, &[]);
+    shop.run("rollback shop").expect(0, &["Undoing the deploy"]);
+    assert_eq!([shop.versions(&["db"]), shop.rows("data")], ["2", "saved"]);
+
+    let question = shop.press("do=rollback");
+    assert!(question.contains("would replace the data"), "{question}");
+    assert_eq!(shop.rows("data"), "saved");
+    let answer = format!("do=rollback&data=true&basis={}", field(&question, "basis"));
+    shop.press(&answer);
+    assert_eq!(shop.rows("data"), "live");
+}
+
+#[test]
+fn the_next_daemon_finishes_an_interrupted_rollback() {
+    let signals = tempfile::tempdir().expect("a folder");
+    let path = |name| signals.path().join(name);
+    let script = format!(
+        "cd {}; trap 'touch stopping; while [ -e hold ]; do sleep 0.05; done; exit' TERM; while :; do sleep 0.05; done",
+        signals.path().display()
+    );
+    let mut db = database("data");
+    db["command"] = json!(["sh", "-c", script]);
+    db["stop_grace_period"] = json!("5m");
+    let mut shop = restored(db);
+    fs::remove_file(path("stopping")).expect("it has stopped before");
+    fs::write(path("hold"), "").expect("it is written");
+
+    let mut command = base(&["-H", &shop.node.host(), "rollback", "shop", "--data"]);
+    command.stdout(Stdio::null()).stderr(Stdio::null());
+    let mut child = command.spawn().expect("it starts");
+    until("the stop signal", || path("stopping").exists());
+    child.kill().expect("it runs");
+    child.wait().expect("it ends");
+    shop.node.restart(|_| {}, &[]);
+    fs::remove_file(path("hold")).expect("it is removed");
+
+    until("the services' start", || {
+        let runs = |name| shop.run(&format!("exec shop/{name} true")).code == Some(0);
+        shop.rows("data") == "live" && runs("db") && runs("files")
+    });
+    assert_eq!(shop.rows("data2"), "live");
+}

@@ -1,0 +1,133 @@
+//! Reads from a project's stored versions when it was deployed, and what a rollback of that deploy would return.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
+use dunlin_base::{Answer, Caller};
+use dunlin_core::engine::Engine;
+use dunlin_deploy::mark;
+use dunlin_state::desired::{Aspect, Service};
+use dunlin_state::model::{ProjectKey, ServiceKey};
+use dunlin_state::windows::in_words;
+
+use super::{nothing, passwords, rollbacks};
+use crate::Services;
+use crate::projects::stored::Stored;
+
+/// The times of a project's deploys and updates.
+#[derive(Debug, Default)]
+pub(crate) struct Deploys {
+    /// Of the newest stored version.
+    pub(crate) at: Option<u64>,
+    /// See [`dunlin_deploy::Versions::undone_span`].
+    pub(crate) undone: Option<RangeInclusive<u64>>,
+    /// The changes of services that no stored version describes.
+    pub(crate) updates: Vec<Update>,
+    /// The time of a release that has gone back by itself, until a rollback or deploy of the project follows.
+    pub(crate) gone_back: Option<u64>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Update {
+    pub(crate) service: ServiceKey,
+    pub(crate) at: u64,
+    /// Whether it has failed and gone back by itself.
+    pub(crate) is_undone: bool,
+}
+
+/// When a service got the version that it has, or from which it has gone back by itself.
+fn updated_at(engine: &Engine, key: &ServiceKey, service: &Service) -> u64 {
+    let edits = engine.history(key).into_iter();
+    let edits = edits.filter(|edit| matches!(edit.aspect, Aspect::Spec | Aspect::Image) && !edit.lost);
+    let mut times: Vec<_> = edits.map(|edit| edit.time).collect();
+    times.dedup();
+    let index = usize::from(service.rollout.is_undone_automatically());
+    times.get(index).copied().unwrap_or(0)
+}
+
+impl Deploys {
+    pub(crate) async fn read(context: &Services, project: &ProjectKey) -> Answer<Self> {
+        let stored = Stored::read(context, project).await?;
+        let find = move |engine: &Engine| Self::of(engine, &stored);
+        Ok(context.engine.ask(find).await?)
+    }
+
+    fn of(engine: &Engine, stored: &Stored) -> Self {
+        let Some(written) = stored.written_at() else {
+            return Self::default();
+        };
+        let differing = stored.history().differing;
+        let mut deploys = Self {
+            at: stored.versions.deployed_at(0),
+            undone: stored.versions.undone_span(),
+            ..Self::default()
+        };
+        let lasting = stored.services.iter();
+        let lasting = lasting.filter(|(key, one)| one.spec.policy.hook.is_none() && !key.is_one_off());
+        for (key, service) in lasting {
+            let at = updated_at(engine, key, service);
+            let is_undone = service.rollout.is_undone_automatically() && !service.rollout.unattended;
+            if is_undone && service.rollout.release.is_some() && service.jobs.deployed > written {
+                deploys.gone_back = deploys.gone_back.max(Some(at));
+            }
+            let update = service.rollout.last_update();
+            let previous = update.previous.as_ref().filter(|_| !update.is_rollback);
+            // A newer image of the same tag makes no new version of the files.
+            let is_new = previous.is_some_and(|previous| {
+                differing.contains(key)
+                    || previous.spec.image != service.spec.image
+                        && mark(&previous.spec) == mark(&service.spec)
+            });
+            if at > written && (is_new || is_undone) {
+                deploys.updates.push(Update {
+                    service: key.clone(),
+                    at,
+                    is_undone,
+                });
+            }
+        }
+        deploys
+    }
+}
+
+/// What the rollback of a deploy would do.
+pub(crate) struct Outlook {
+    pub(crate) returns: Vec<String>,
+    /// The names of the variables and secrets whose passwords would change.
+    pub(crate) passwords: BTreeSet<String>,
+    pub(crate) basis: String,
+}
+
+impl Outlook {
+    pub(crate) async fn of(
+        context: &Services,
+        caller: &Caller,
+        project: &ProjectKey,
+    ) -> Answer<Self> {
+        let stored = Stored::read(context, project).await?;
+        let previous = stored.previous().ok_or_else(|| nothing(project))?;
+        let version = rollbacks(&stored, previous, caller).0;
+        let files = stored.versions.get(version);
+        let files = files.ok_or_else(|| nothing(project))?;
+        let earlier = stored.versions.services(version);
+        let mut returns = Vec::new();
+        for key in stored.versions.differing(version, &stored.marks) {
+            if earlier.contains(&key) {
+                returns.push(format!("{key} returns to its earlier version"));
+            } else if !key.is_one_off() {
+                returns.push(format!("{key} is removed; its volumes stay"));
+            }
+        }
+        let gone = earlier.iter().filter(|key| !stored.services.contains_key(key));
+        returns.extend(gone.map(|key| format!("{key} comes back")));
+        let at = stored.versions.deployed_at(version).filter(|at| *at > 0);
+        let when = at.map_or_else(|| "the deploy before".to_owned(), in_words);
+        returns.push(format!("the files, secrets and configs of {when} return"));
+        let changed = Box::pin(passwords::changed(context, caller, &stored, files)).await?;
+        Ok(Self {
+            returns,
+            passwords: changed.iter().map(|one| one.place.to_string()).collect(),
+            basis: stored.history().basis,
+        })
+    }
+}
