@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
-use dunlin_api::{Exit, ImageContent, ImageLook, ImageQuestion};
+use dunlin_api::{Exit, ImageContent, ImageLook, ImageQuestion, KnownService};
 use dunlin_compose::{Project, ProjectService};
 use dunlin_deploy::Pull;
-use dunlin_deploy::builds::name_of;
+use dunlin_deploy::builds::{name_of, tagged};
 use dunlin_state::model::{ImageRef, RuntimeKind};
 
 use crate::commands::deploy::{self, FileArgs, FileOptions, logins};
@@ -71,51 +71,30 @@ pub(super) async fn run(
     Ok(exit)
 }
 
-/// Which services a command leaves as they are.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stays {
-    Others,
-    /// As in a one-off run.
-    All,
-}
-
-/// Docker Compose's forced pull moves the tag, so the services that a command leaves out get that image at their next
+/// Docker Compose's forced pull moves the tag, so a service that a command leaves as it is gets that image at its next
 /// deploy. A deploy alone pulls by digest. `when` is the value of `--pull`.
 pub(super) async fn for_others(
-    file: &FileArgs,
+    chosen: &Project,
     when: Option<Pull>,
-    stays: Stays,
+    others: &[&KnownService],
     context: &mut Context,
-) -> Result<(), Failure> {
-    if file.choice.is_none() {
-        return Ok(());
-    }
-    let chosen = deploy::look_as_written(file, context)?;
-    let pulled = chosen.services.iter().filter(|one| is_pulled(one));
+) {
     let is_forced = |one: &&ProjectService| match when {
         Some(when) => when == Pull::Always,
         None => one.written.pull.as_deref() == Some("always"),
     };
-    let mut images: BTreeSet<&str> = pulled
-        .filter(is_forced)
-        .map(|one| one.spec.image.as_str())
-        .collect();
-    if stays == Stays::Others && !images.is_empty() {
-        let all = deploy::look_as_written(&file.only(&[], false), context)?;
-        let is_chosen = |one: &ProjectService| chosen.services.iter().any(|own| own.key == one.key);
-        let others = all.services.iter().filter(|one| !is_chosen(one));
-        let others: Vec<&str> = others.map(|one| one.spec.image.as_str()).collect();
-        images.retain(|image| {
-            others
-                .iter()
-                .any(|other| ImageRef::is_same_tag(other, image))
-        });
-    }
+    let is_shared = |image: &&str| {
+        let built = tagged(image, "");
+        let mut theirs = others.iter().map(|other| &other.spec.image);
+        theirs.any(|their| ImageRef::is_same_tag(their, image) || their.starts_with(&built))
+    };
+    let pulled = chosen.services.iter().filter(|one| is_pulled(one));
+    let images = pulled.filter(is_forced).map(|one| one.spec.image.as_str());
+    let images: BTreeSet<&str> = images.filter(is_shared).collect();
     if !images.is_empty() {
         // The deploy asks the registry too, and reports its failures.
-        let _reported_later = pull(&images, &chosen, context).await;
+        let _reported_later = pull(&images, chosen, context).await;
     }
-    Ok(())
 }
 
 /// Has the connected node pull the tags.

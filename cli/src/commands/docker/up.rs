@@ -4,15 +4,15 @@ mod foreground;
 
 use clap::Args;
 use dunlin_api::{Exit, KnownService, ServiceChange};
+use dunlin_compose::Project;
 use dunlin_deploy::Pull;
 use dunlin_deploy::reruns::{awaited, runs_at_deploy};
 use dunlin_state::model::ServiceKey;
 
 use self::foreground::{Foreground, ForegroundArgs, is_named};
 use super::compose::{of_file, project};
-use super::pull::{self, Stays};
 use super::selection::{self, With, select};
-use super::{Words, enter, run_as, words};
+use super::{Words, enter, pull, run_as, words};
 use crate::commands::deploy::build::BuildFlags;
 use crate::commands::deploy::{self, FileArgs, FileOptions};
 use crate::commands::sharing::ShareArgs;
@@ -118,16 +118,7 @@ impl UpArgs {
     ) -> Result<Exit, Failure> {
         let before = selection::deployed(context).await?;
         let entered = std::mem::replace(&mut context.namespace, given);
-        let whole = FileArgs {
-            options: file.clone(),
-            ..FileArgs::default()
-        };
-        let chosen = whole.only(&self.services, !self.no_deps);
-        let when = self.pull.as_deref().map(|when| match when {
-            "always" => Pull::Always,
-            _ => Pull::Missing,
-        });
-        Box::pin(pull::for_others(&chosen, when, Stays::Others, context)).await?;
+        Box::pin(self.pull_for_others(file, &before, context)).await?;
         let lines = if self.no_recreate {
             self.keeping(&self.chosen(file, context)?, &before, &of_file(file))
         } else {
@@ -162,18 +153,42 @@ impl UpArgs {
         recreate(&chosen, context).await
     }
 
+    async fn pull_for_others(
+        &self,
+        file: &FileOptions,
+        deployed: &[KnownService],
+        context: &mut Context,
+    ) -> Result<(), Failure> {
+        let chosen = self.look(file, context)?;
+        let stays = |known: &&KnownService| {
+            let key = &known.service;
+            !key.is_one_off() && chosen.services.iter().all(|one| one.key != *key)
+        };
+        let others: Vec<&KnownService> = deployed.iter().filter(stays).collect();
+        let when = self.pull.as_deref().map(|when| match when {
+            "always" => Pull::Always,
+            _ => Pull::Missing,
+        });
+        pull::for_others(&chosen, when, &others, context).await;
+        Ok(())
+    }
+
     /// The services of the file that this command starts.
     fn chosen(
         &self,
         file: &FileOptions,
         context: &mut Context,
     ) -> Result<Vec<ServiceKey>, Failure> {
+        let project = self.look(file, context)?;
+        Ok(project.services.into_iter().map(|one| one.key).collect())
+    }
+
+    fn look(&self, file: &FileOptions, context: &mut Context) -> Result<Project, Failure> {
         let whole = FileArgs {
             options: file.clone(),
             ..FileArgs::default()
         };
-        let project = deploy::look(&whole.only(&self.services, !self.no_deps), context)?;
-        Ok(project.services.into_iter().map(|one| one.key).collect())
+        deploy::look(&whole.only(&self.services, !self.no_deps), context)
     }
 
     /// `--no-recreate`: deploys the services that are missing, and starts the others as they are.

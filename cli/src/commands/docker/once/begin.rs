@@ -12,9 +12,8 @@ use super::unset::Unset;
 use super::{RunArgs, dependencies};
 use crate::commands::deploy::{self, Draft, FileArgs, FileOptions};
 use crate::commands::docker::compose::project;
-use crate::commands::docker::pull::{self, Stays};
-use crate::commands::docker::run_as;
 use crate::commands::docker::selection::{self, With, select};
+use crate::commands::docker::{pull, run_as};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::progress::WaitArgs;
@@ -225,14 +224,18 @@ async fn as_written(
         ..Options::default()
     };
     // Faults of the file are found before a dependency starts.
-    let mut draft = Draft::of_file(file.clone(), options, context)?;
+    let mut draft = Draft::of_file(file, options, context)?;
     let steps = dependencies::of_written(args, written, all, context).await?;
     let exit = run_as(steps, context).await?;
     if exit != Exit::Ok {
         return Ok(Err(exit));
     }
-    let when = args.pull.when();
-    Box::pin(pull::for_others(&file, when, Stays::All, context)).await?;
+    let own = Project {
+        services: vec![written.own.clone()],
+        ..written.project.clone()
+    };
+    let others: Vec<&KnownService> = all.iter().collect();
+    Box::pin(pull::for_others(&own, args.pull.when(), &others, context)).await;
     let decision = draft.decide(context).await?;
     let mut project = draft
         .finish(&decision, &WaitArgs::default(), context)
