@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use self::crashes::{Crashes, Next};
 use self::display::{Display, Line};
-pub(crate) use self::target::Target;
+pub(crate) use self::target::{Target, project_way_back};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::duration;
@@ -207,7 +207,7 @@ impl<'t> Watch<'t> {
                 }
             } else {
                 self.reached = None;
-                if self.check_halted(context)? {
+                if self.check_halted(context).await? {
                     crashes::show_failed_runs(self.targets, context).await?;
                     return Ok(Exit::Failed);
                 }
@@ -283,28 +283,26 @@ impl<'t> Watch<'t> {
 
     /// Reports a service that will not become ready unless the user acts. Returns whether there is one, which ends the
     /// wait.
-    fn check_halted(&self, context: &mut Context) -> Result<bool, Failure> {
-        for target in self.targets {
-            let progress = self.newest.get(&target.service);
-            if let Some(progress) = progress
-                && let Some(why) = target.why_in_vain(progress)
-            {
-                let name = context.display(&target.service);
-                context.out.note(format!("{name}: {}", printable(why)))?;
-                let back = target.way_back(context);
-                let paused = progress.stuck.is_none() && progress.undone.is_none();
-                context
-                    .out
-                    .note(match paused && target.is_about(progress) {
-                        true => {
-                            format!("fix and deploy again, or {back}; see `dunlin explain {name}`")
-                        }
-                        false => format!("see `dunlin explain {name}`"),
-                    })?;
-                return Ok(true);
-            }
-        }
-        Ok(false)
+    async fn check_halted(&self, context: &mut Context) -> Result<bool, Failure> {
+        let halted = self.targets.iter().filter_map(|target| {
+            let progress = self.newest.get(&target.service)?;
+            Some((target, progress, target.why_in_vain(progress)?))
+        });
+        // A service that has only gone back with another one does not know the cause.
+        let Some((target, progress, why)) = halted.min_by_key(|(_, one, _)| one.follows) else {
+            return Ok(false);
+        };
+        let name = context.display(&target.service);
+        context.out.note(format!("{name}: {}", printable(why)))?;
+        let paused = progress.stuck.is_none() && progress.undone.is_none();
+        let hint = if paused && target.is_about(progress) {
+            let back = target.way_back(context).await;
+            format!("fix and deploy again, or {back}; see `dunlin explain {name}`")
+        } else {
+            format!("see `dunlin explain {name}`")
+        };
+        context.out.note(hint)?;
+        Ok(true)
     }
 
     /// Like `check_halted`, for a running service that is unreachable because another program holds its port.
@@ -355,7 +353,10 @@ impl<'t> Watch<'t> {
                 }
             }
             let target = self.targets.iter().find(|t| t.service == *service);
-            let back = target.map(|t| t.way_back(context)).unwrap_or_default();
+            let back = match target {
+                Some(target) if crash.next == Next::Update => target.way_back(context).await,
+                Some(_) | None => String::new(),
+            };
             context.out.note(crash.next.hint(&name, &back))?;
         }
         Ok(!crashes.is_empty())

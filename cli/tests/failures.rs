@@ -27,13 +27,15 @@ fn an_update_that_failed_goes_on_when_the_same_file_is_deployed_again() {
     fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).expect("all may read it");
     let needed = folder.path().join("needed");
     let update = web(&format!("cat {} && exec sleep 1000", needed.display()), "");
+    let pausing = update.clone() + "    deploy: {update_config: {failure_action: pause}}\n";
     daemon
         .deploy(&web("exec sleep 1000", ""), &[])
         .expect(0, &[]);
-    daemon.deploy(&update, &[]).expect(1, &["rollout paused"]);
+    daemon.deploy(&update, &[]).expect(1, &["rolled back: web"]);
+    daemon.deploy(&pausing, &[]).expect(1, &["rollout paused"]);
     fs::write(&needed, "").expect("it is written");
     daemon
-        .deploy(&update, &[])
+        .deploy(&pausing, &[])
         .expect(0, &["web is up to date"]);
 }
 

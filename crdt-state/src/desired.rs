@@ -41,6 +41,7 @@ mod rebase;
 mod refused;
 mod register;
 mod rejection;
+mod release;
 mod remote;
 mod removal;
 mod retention;
@@ -96,6 +97,7 @@ pub use rebase::Adopted;
 pub use refused::{LoadError, Refused};
 pub use register::{Actor, Stamp};
 pub use rejection::Rejection;
+pub use release::Release;
 pub use remote::{Applied, MAX_BATCH_BYTES, MAX_STEP_BYTES, SyncSession};
 pub use retention::TOMBSTONE_AGE_MS;
 pub use roles::RoleRecord;
@@ -106,7 +108,7 @@ pub use share::{Catalog, Listed, Share, short_hash};
 pub use sharing::SharedData;
 pub use snapshot::{Desired, Fallback, NodeIntent, Previous, Rollout, Service};
 pub use trust::{InviteRecord, KeyringRecord, PERSON, Revocation, TrustCommand, TrustRecords};
-pub use undo::{REMOVED_ITEM_AGE_MS, Removed, RemovedItem, RemovedService};
+pub use undo::{REMOVED_ITEM_AGE_MS, Removal, Removed, RemovedItem, RemovedService};
 pub use validate::{
     MAX_COMPLETIONS, MAX_ENVIRONMENT_BYTES, MAX_REGISTER_BYTES, MAX_REPLICAS, SpecFault, check_spec,
 };

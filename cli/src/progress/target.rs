@@ -1,7 +1,7 @@
 //! What a command has asked of one service, and whether the cluster's answer fulfils it.
 
-use dunlin_api::ServiceProgress;
-use dunlin_state::model::ServiceKey;
+use dunlin_api::{ServiceProgress, ServiceQuery};
+use dunlin_state::model::{ProjectKey, ServiceKey};
 
 use crate::context::Context;
 
@@ -16,6 +16,8 @@ pub(crate) struct Target {
     found: Option<String>,
     pub(super) is_rollback: bool,
     is_restart: bool,
+    /// Set if the command is a deploy of this project.
+    project: Option<ProjectKey>,
 }
 
 impl Target {
@@ -30,6 +32,7 @@ impl Target {
             found: None,
             is_rollback: false,
             is_restart: false,
+            project: None,
         }
     }
 
@@ -59,12 +62,28 @@ impl Target {
         self
     }
 
+    #[must_use]
+    pub(crate) fn of_project(mut self, project: Option<ProjectKey>) -> Self {
+        self.project = project;
+        self
+    }
+
     /// The command that ends the change. After a restart, `rollback` would go to an earlier version.
-    pub(super) fn way_back(&self, context: &Context) -> String {
-        let whole = context.display(&self.service.template());
-        match self.is_restart {
-            true => format!("`dunlin rollout abort {whole}`"),
-            false => format!("`dunlin rollback {whole}`"),
+    pub(super) async fn way_back(&self, context: &Context) -> String {
+        if let Some(project) = &self.project {
+            return project_way_back(project, context).await;
+        }
+        let key = self.service.template();
+        // Another project may have a service of this name.
+        let whole = if key.namespace() == ServiceKey::DEFAULT_NAMESPACE {
+            context.display(&key)
+        } else {
+            key.to_string()
+        };
+        if self.is_restart {
+            format!("`dunlin rollout abort {whole}`")
+        } else {
+            format!("`dunlin rollback {whole}`")
         }
     }
 
@@ -140,4 +159,12 @@ impl Target {
                 .is_none_or(|w| w == progress.per_site.unwrap_or(progress.wanted))
             && (!self.started || progress.wanted > 0 || progress.idle)
     }
+}
+
+/// The command that undoes the last deploy of a project.
+pub(crate) async fn project_way_back(project: &ProjectKey, context: &Context) -> String {
+    let services = context.client.services(&ServiceQuery::within(None)).await;
+    let services = services.unwrap_or_default();
+    let keys = services.iter().map(|one| &one.service);
+    project.way_back(keys).to_string()
 }

@@ -27,6 +27,7 @@ fn progress(ready: u32, wanted: u32) -> ServiceProgress {
         halted: None,
         stuck: None,
         undone: None,
+        follows: false,
         closed_ports: Vec::new(),
         notes: Vec::new(),
         unconfirmed: None,

@@ -126,7 +126,8 @@ fn reports_a_failed_update_while_the_old_one_runs() {
     let held = "its update is blocked, as its pre-deploy hook has failed";
     expect_shown(&node, "held", &["ready", held, "code 7"], &[held, "code 7"]);
 
-    update("paused", "exit 3", "", "");
+    let pause = ", update_config: {failure_action: pause}";
+    update("paused", "exit 3", pause, "");
     let paused = "rollout paused: 1 of 2 slots failed";
     expect_shown(
         &node,

@@ -13,6 +13,9 @@ pub enum ActionKind {
     Explain,
     Replicas,
     RollBack,
+    RollBackProject,
+    /// For a project whose name a service has too.
+    RollBackNamesake,
     Restart,
     Start,
     ResumeRollout,
@@ -54,7 +57,8 @@ impl fmt::Display for Action {
             ActionKind::Logs => ("logs", ""),
             ActionKind::Explain | ActionKind::Other => ("explain", ""),
             ActionKind::Replicas => ("ps", ""),
-            ActionKind::RollBack => ("rollback", ""),
+            ActionKind::RollBack | ActionKind::RollBackProject => ("rollback", ""),
+            ActionKind::RollBackNamesake => ("project rollback", ""),
             ActionKind::Restart => ("restart --no-pull", ""),
             ActionKind::Start => ("start", ""),
             ActionKind::ResumeRollout => ("rollout resume", ""),
@@ -91,6 +95,14 @@ macro_rules! advice {
 }
 
 impl Advice {
+    /// A sentence with an action that is known only at run time.
+    pub fn around(before: &str, action: Action, after: &str) -> Self {
+        Self {
+            text: format!("{before}{action}{after}"),
+            actions: vec![action],
+        }
+    }
+
     #[must_use]
     pub fn then(mut self, more: impl Into<Self>) -> Self {
         let more = more.into();

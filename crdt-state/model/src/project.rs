@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ItemKey, ServiceKey, ServiceSpec};
+use super::{Action, ActionKind, ItemKey, ServiceKey, ServiceSpec};
 
 /// The files that a project was last deployed from. They may contain passwords, so they are stored as a secret of the
 /// project's namespace. Users who may change the project can read them.
@@ -105,6 +105,15 @@ impl ProjectKey {
 
     pub fn has(&self, service: &ServiceKey, spec: &ServiceSpec) -> bool {
         service.namespace() == self.namespace && spec.policy.project.as_ref() == Some(&self.name)
+    }
+
+    /// The command that undoes its last deploy. `dunlin rollback` would prefer one of these services with its name.
+    pub fn way_back<'a>(&self, mut services: impl Iterator<Item = &'a ServiceKey>) -> Action {
+        if services.any(|service| service.name() == self.name) {
+            ActionKind::RollBackNamesake.of(self)
+        } else {
+            ActionKind::RollBackProject.of(self)
+        }
     }
 
     pub fn files(&self) -> Option<ItemKey> {

@@ -57,6 +57,10 @@ pub enum Command {
     /// limit them. Only the daemon adds it.
     #[serde(skip)]
     Restores,
+    /// Changes nothing itself, but what the other commands remove is recorded as a part of this removal. Only the daemon
+    /// adds it.
+    #[serde(skip)]
+    PartOf(super::Removal),
     /// Replace the replicas of the instance at one site. Other services are restarted by a deploy.
     RestartInstance {
         service: ServiceKey,
@@ -153,6 +157,10 @@ pub enum RolloutChange {
     Finish,
     /// Marks the rollout that the preceding deploy begins as one that no user watches.
     Unattended,
+    /// Makes the rollout that the preceding deploy begins a part of this release.
+    Join(super::Release),
+    /// The preceding deploy asks for the version to which a release has gone back, so that is no fault any more.
+    Accept,
     /// Records that the preceding deploy goes back from the image with this digest.
     Reject(String),
     /// The tag names the running image again, so an automatic rollback is no fault any more.
@@ -161,6 +169,8 @@ pub enum RolloutChange {
     Rollback {
         reason: Option<String>,
     },
+    /// Changes nothing itself, but a following rollback keeps the service's present passwords.
+    KeepPasswords,
     /// Returns to the version before the last update, whatever restarts have followed it.
     Undo {
         reason: Option<String>,
@@ -185,6 +195,7 @@ impl Command {
             | Self::RecordEnds { service, .. }
             | Self::Remove { service, .. } => Some(service),
             Self::Restores
+            | Self::PartOf(_)
             | Self::SetAvailability { .. }
             | Self::SetLabels { .. }
             | Self::SetWindows { .. }

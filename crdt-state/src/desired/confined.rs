@@ -488,8 +488,13 @@ fn check_command(current: &Desired, command: &Command, bounds: &Bounds) -> Resul
             bounds.check_spec(current, &service.template(), spec)?
         }
         Command::Rollout {
-            // The last two only accompany a deploy.
-            change: RolloutChange::Finish | RolloutChange::Unattended | RolloutChange::Reject(_),
+            // All but the first only accompany a deploy.
+            change:
+                RolloutChange::Finish
+                | RolloutChange::Unattended
+                | RolloutChange::Join(_)
+                | RolloutChange::Accept
+                | RolloutChange::Reject(_),
             ..
         } => {}
         // A rollout command rewrites the previous specification.
@@ -533,6 +538,7 @@ fn check_command(current: &Desired, command: &Command, bounds: &Bounds) -> Resul
         | Command::Proven { .. }
         | Command::RunsOn { .. }
         | Command::Restores
+        | Command::PartOf(_)
         | Command::CancelRun { .. }
         | Command::RecordRuns { .. }
         | Command::RecordEnds { .. }

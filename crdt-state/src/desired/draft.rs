@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use self::checks::check_replicas;
-use super::command::Command;
+use super::command::{Command, RolloutChange};
 use super::hosts::HostIndex;
 use super::in_place;
 use super::keys::{Aspect, Key, NodeAspect};
@@ -89,6 +89,8 @@ pub(super) struct Draft {
     respecified: BTreeSet<ServiceKey>,
     /// Services whose last update was still on its way to all replicas when this proposal replaced it.
     overtaken: BTreeSet<ServiceKey>,
+    /// Services whose last release had failed and could not go back when this proposal replaced it.
+    after_failure: BTreeSet<ServiceKey>,
     /// Services that keep their running replicas regardless of the next specification.
     runs_on: BTreeSet<ServiceKey>,
     /// Built when the first route is checked.
@@ -105,7 +107,14 @@ impl Draft {
             .filter(|c| {
                 !matches!(
                     c,
-                    Command::Proven { .. } | Command::RunsOn { .. } | Command::Restores
+                    Command::Proven { .. }
+                        | Command::RunsOn { .. }
+                        | Command::Restores
+                        | Command::PartOf(_)
+                        | Command::Rollout {
+                            change: RolloutChange::Join(_) | RolloutChange::Accept,
+                            ..
+                        }
                 )
             })
             .count();
@@ -122,6 +131,7 @@ impl Draft {
             proven: BTreeSet::new(),
             respecified: BTreeSet::new(),
             overtaken: BTreeSet::new(),
+            after_failure: BTreeSet::new(),
             runs_on: BTreeSet::new(),
             hosts: OnceCell::new(),
             ports: OnceCell::new(),
@@ -162,7 +172,7 @@ impl Draft {
                 let spec = self.revise(service, spec);
                 self.specify(service, &spec, *replicas)
             }
-            Command::Restores => Ok(()),
+            Command::Restores | Command::PartOf(_) => Ok(()),
             Command::RunsOn { service } => {
                 self.runs_on.insert(service.clone());
                 Ok(())

@@ -82,6 +82,8 @@ pub struct Rollout {
     pub reason: Option<String>,
     /// Whether a followed tag or a webhook began this rollout, or the one that it rolls back.
     pub unattended: bool,
+    /// Set if a deploy of a project began this rollout, or the one that it rolls back automatically.
+    pub release: Option<super::Release>,
     /// Digests of images that earlier rollouts have undone, newest first. Read [`Service::rejected_images`].
     pub rejected: Vec<String>,
 }

@@ -196,6 +196,8 @@ pub(super) struct StoredRollout {
     pub(super) reason: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) unattended: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) release: Option<super::Release>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) rejected: Vec<String>,
 }
@@ -235,6 +237,7 @@ impl Value for RolloutValue {
                 hooks: stored.hooks,
                 reason: stored.reason.map(|r| r.chars().take(MAX_REASON).collect()),
                 unattended: stored.unattended,
+                release: stored.release,
                 rejected: rejected.take(Rollout::MAX_REJECTED).collect(),
                 ..Rollout::default()
             }),

@@ -344,6 +344,7 @@ impl Bus {
                 | Request::Effect(_)
                 | Request::Save(_)
                 | Request::Propose(_)
+                | Request::ProposeTogether(_)
                 | Request::RoutesChanged
                 | Request::FleetChanged
                 | Request::NodeHealth { .. } => {}

@@ -14,7 +14,7 @@ use crate::images::rendezvous;
 
 pub use crate::cluster::majority::Majority;
 pub use crate::services::git::{source, sources, state};
-pub use trial::{Trial, goes_back, may_have_migrated, trial};
+pub use trial::{Trial, hindrance, trial};
 
 const MAX_RUNS: usize = 10;
 
@@ -103,6 +103,7 @@ pub fn runs(desired: &Desired, state: &GitState) -> Vec<GitRun> {
             Some(_) if is_undone || (is_current && rollout.paused) => {
                 Some((GitPhase::Failed, format!("the rollout of {key} has failed")))
             }
+            None if rollout.is_undone_automatically() => None,
             _ => is_undone.then(|| (GitPhase::Superseded, format!("{key} was rolled back"))),
         }
     });

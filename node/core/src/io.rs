@@ -368,6 +368,8 @@ pub enum Request {
     Report(Box<NodeReport>),
     /// Change desired state without waiting for the result.
     Propose(Command),
+    /// Like [`Self::Propose`], for commands that are written as one change.
+    ProposeTogether(Vec<Command>),
     /// The route table may have changed although no register has.
     RoutesChanged,
     /// The sites, their instances or their turns may have changed.

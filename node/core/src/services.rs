@@ -35,7 +35,9 @@ use rollout::Steering;
 use rollout::fallback::Fallbacks;
 
 pub use jobs::scheduled_at;
+pub use rollout::release::Stay;
 pub use rollout::restarts::is_restarting;
+pub use rollout::rolled_back;
 pub use rollout::sites::SiteStage;
 
 /// Maximum milliseconds until the wall clock is read again, since it may be set forward or back.
@@ -166,7 +168,7 @@ impl Services {
         now: Now,
         out: &mut Outbox,
     ) -> BTreeSet<ServiceKey> {
-        self.steering.review(service, view, now, out);
+        self.steering.review(service, &self.written, view, now, out);
         self.recorder.note_change(service, view);
         self.ends.review(service, view, now, out);
         self.dependents.review(service, view)

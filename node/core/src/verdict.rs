@@ -226,14 +226,15 @@ fn of_running(
     let mut outage = replicas.outage(key, service, requests);
     // The template reports the halt of an update, once for all sites.
     let update = updates::undone_at_site(key, service, replicas.of(key)).or_else(|| {
-        (!key.is_instance()).then(|| updates::rollout(key, service, replicas.of(key)))?
+        (!key.is_instance())
+            .then(|| updates::rollout(key, service, &view.desired, replicas.of(key)))?
     });
     if let Some(outage) = &mut outage {
         if let Some(update) = &update {
             updates::blame(service, outage, update);
         }
-        updates::offer_rollback(key, service, outage);
-        updates::suspect(key, service, outage, replicas.of(key), wall);
+        updates::offer_rollback(key, service, &view.desired, outage);
+        updates::suspect(key, service, &view.desired, outage, replicas.of(key), wall);
     }
     let effects = [
         update,

@@ -21,6 +21,7 @@ COMPOSE = """services:
     secrets: [mail]
     depends_on: [db]
     stop_grace_period: 0s
+    deploy: {update_config: {failure_action: pause}}
   db:
     image: local/tools
     command: [redis-server, --dir, /data, --appendonly, 'yes', --appendfsync, always, --requirepass, '${DB_PASSWORD:?}']

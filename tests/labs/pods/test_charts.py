@@ -194,7 +194,7 @@ def test_database_chart() -> None:
     require("password,token" in asked.ask("secret", "inspect", "db"), "the Secret lacks its new key")
     check("after an upgrade")
 
-    asked.refuses("dunlin rollback db", "apply", "--keep-secrets", "-f", render(release=3, start="exit 1"))
+    asked.refuses("rollback default/", "apply", "--keep-secrets", "-f", render(release=3, start="exit 1"))
     asked.ask("rollout", "undo", "sts/db")
     asked.ask("restart", "db")
     check("after a rollback and a restart")

@@ -132,7 +132,10 @@ def test_harmful_update() -> None:
     hub, *vans = fleet()
     hub.compose(agent(1))
     script = "trap 'ip rule del blackhole pref 9; exit' TERM; ip rule add blackhole pref 9; sleep 999 & wait"
-    (file := OPTIONS.work / "compose.yaml").write_text(agent(2, script))
+    bad = json.loads(agent(2, script))
+    # The device must go back without the cluster's help.
+    bad["services"]["agent"]["deploy"]["update_config"] = {"failure_action": "pause"}
+    (file := OPTIONS.work / "compose.yaml").write_text(json.dumps(bad))
     hub.refuses("stopped answering", "deploy", "--project-name", "p", "--file", str(file))
     require(versions() in ("12", "21"), f"the update has left {versions()}")
     report("until the device goes back", f"{until('it goes back', lambda: versions() == '11', 120):.0f} s")

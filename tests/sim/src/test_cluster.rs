@@ -402,6 +402,9 @@ impl TestCluster {
                 Request::Propose(command) => {
                     self.violation(format!("n{index} wants a change by itself: {command:?}"));
                 }
+                Request::ProposeTogether(all) => {
+                    self.violation(format!("n{index} wants a change by itself: {all:?}"));
+                }
                 // No service has secrets or volumes, no node keeps its claims, and no node routes traffic.
                 Request::Send { .. }
                 | Request::Save(_)

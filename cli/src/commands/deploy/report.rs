@@ -3,7 +3,7 @@
 use dunlin_api::{Decision, DeployRequest, DeployedProject, Exit, HaltedHook};
 use dunlin_state::model::{ItemKind, ServiceKey};
 
-use super::{DeployArgs, targets};
+use super::{DeployArgs, release, targets};
 use crate::commands::{end, status, volume};
 use crate::context::Context;
 use crate::failure::Failure;
@@ -17,13 +17,10 @@ pub(in crate::commands) async fn wait(
     context: &mut Context,
 ) -> Result<Exit, Failure> {
     let targets = targets(project.services.iter().cloned()).into_iter();
-    progress::wait_with(
-        Own::Verdicts,
-        &Vec::from_iter(targets.map(|one| one.new_unless_in(request))),
-        wait,
-        context,
-    )
-    .await
+    let whole = request.project.as_ref().map(|_| release::key_of(project));
+    let targets = targets.map(|one| one.new_unless_in(request).of_project(whole.clone()));
+    let targets: Vec<_> = targets.collect();
+    progress::wait_with(Own::Verdicts, &targets, wait, context).await
 }
 
 pub(super) async fn deployed(
@@ -49,6 +46,9 @@ pub(super) async fn deployed(
     }
     let waited = (!args.wait.detach).then_some(exit?);
     let exit = status::report(request, waited, context).await?;
+    if exit == Exit::Failed && request.project.is_some() {
+        release::report(project, request, &args.wait, context).await?;
+    }
     if exit != Exit::Ok {
         return Ok(exit);
     }
@@ -139,8 +139,10 @@ fn new_secrets(project: &DeployedProject, context: &mut Context) -> Result<(), F
         .iter()
         .filter(|item| item.kind == ItemKind::Secret && item.changed && !item.is_new);
     for secret in changed {
-        let (secret, name) = (&secret.name, &project.project);
-        context.out.note(format!("warning: secret {secret} has its new value, also for replicas that are rolled back; see `dunlin project rollback {name}`"))?;
+        let secret = &secret.name;
+        context.out.note(format!(
+            "warning: secret {secret} has its new value, also for replicas that are rolled back"
+        ))?;
     }
     Ok(())
 }

@@ -123,9 +123,13 @@ impl ServiceSpec {
 
     /// Whether a new version can change data that outlives it: in a mount, or by a hook that migrates a database.
     pub fn may_migrate_data(&self) -> bool {
+        self.writes_data() || self.hooks.iter().any(|hooks| hooks.pre_deploy.is_some())
+    }
+
+    /// Whether it may write to a mount whose data outlives its replicas.
+    pub fn writes_data(&self) -> bool {
         let mut written = self.volumes.iter().filter(|mount| !mount.read_only);
         written.any(|mount| mount.kind() != MountKind::EveryHost)
-            || self.hooks.iter().any(|hooks| hooks.pre_deploy.is_some())
     }
 
     /// The bind mounts of files that only one host may have, and that are no volumes.

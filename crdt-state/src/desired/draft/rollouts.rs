@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use super::{Draft, json, spec_json, voters};
-use crate::desired::Service;
 use crate::desired::command::RolloutChange;
 use crate::desired::in_place::{is_restart, is_same_version};
 use crate::desired::keys::{Aspect, Key};
@@ -11,7 +10,8 @@ use crate::desired::rejection::Rejection;
 use crate::desired::snapshot::{Previous, Rollout};
 use crate::desired::validate::MAX_REGISTER_BYTES;
 use crate::desired::value::StoredRollout;
-use crate::model::{Canary, ImageRef, Mode, RestartCondition, ServiceKey, ServiceSpec};
+use crate::desired::{Release, Service};
+use crate::model::{Canary, ImageRef, Mode, Phrase, RestartCondition, ServiceKey, ServiceSpec};
 
 /// Limit in bytes for the previous specification that a rollout keeps. The rest of the register is for the rollout's
 /// other fields.
@@ -49,6 +49,10 @@ impl Draft {
                 ..Rollout::default()
             };
         }
+        if *service.spec != *spec && !has_halted_release(&rollout) {
+            // A rollback with its release would undo this later change too. A change after a failure is a second try.
+            rollout.release = None;
+        }
         service.spec = Arc::new(spec.clone());
         if rollout != *service.rollout {
             service.rollout = Arc::new(rollout);
@@ -82,6 +86,9 @@ impl Draft {
         }
         let earlier = service.rollout.previous.clone();
         let earlier = earlier.filter(|e| unproven && e.revision != service.revision);
+        if earlier.is_some() && has_halted_release(&service.rollout) {
+            self.after_failure.insert(key.clone());
+        }
         service.spec = Arc::new(spec.clone());
         // A restart or a further change must not bring a canary's version to all nodes. A return to the old one may.
         groups.retain(|_| earlier.is_some() && !service.is_job());
@@ -128,6 +135,7 @@ impl Draft {
     ) -> Result<(), Rejection> {
         let is_new = self.respecified.contains(key);
         let overtaken = self.overtaken.contains(key);
+        let after_failure = self.after_failure.contains(key);
         let service = self.existing(key)?;
         if revision.is_some_and(|revision| revision != service.revision) {
             return Ok(());
@@ -169,25 +177,30 @@ impl Draft {
                 unheld(&mut rollout);
             }
             RolloutChange::Unattended => rollout.unattended |= is_new,
+            RolloutChange::Join(release) if is_new => {
+                rollout.release = joined(release, service, after_failure);
+            }
+            RolloutChange::Accept => accept(&mut rollout),
             RolloutChange::Reject(digest) if is_new => {
                 rollout.rejected.insert(0, digest.clone());
                 rollout.rejected.truncate(Rollout::MAX_REJECTED);
             }
             RolloutChange::Withdrawn if rollout.is_rollback && !rollout.paused => {
                 rollout.unattended = false;
-                rollout.reason = Some(format!(
-                    "{}a push of the running image",
-                    crate::model::Phrase::Asked
-                ));
+                rollout.reason = Some(format!("{}a push of the running image", Phrase::Asked));
             }
-            RolloutChange::Reject(_) | RolloutChange::Withdrawn => {}
+            RolloutChange::Join(_) | RolloutChange::Reject(_) | RolloutChange::Withdrawn => {}
             RolloutChange::Finish => return self.finish(key),
-            RolloutChange::Rollback { reason } | RolloutChange::Undo { reason } => {
-                if rollout.is_restart() && matches!(change, RolloutChange::Undo { .. }) {
-                    rollout.previous = rollout.last_update().previous.clone();
-                    (rollout.is_rollback, rollout.proven, rollout.done) = (false, None, true);
-                    service.rollout = Arc::new(rollout);
-                }
+            RolloutChange::KeepPasswords => {
+                // Only the working copy changes; the rollback writes the result.
+                service.rollout = Arc::new(with_passwords(rollout, &service.spec));
+                return Ok(());
+            }
+            RolloutChange::Rollback { reason } => {
+                return self.roll_back(key, reason.as_deref(), revision.is_some());
+            }
+            RolloutChange::Undo { reason } => {
+                service.rollout = Arc::new(to_undo(rollout));
                 return self.roll_back(key, reason.as_deref(), revision.is_some());
             }
         }
@@ -224,6 +237,7 @@ impl Draft {
         };
         let undone = service.revision.clone();
         let was_unattended = service.rollout.unattended;
+        let release = service.rollout.release.clone().filter(|_| is_automatic);
         // Rolling back a rollback counts as deploying the undone revision again.
         let is_rollback = !service.rollout.is_rollback || !service.rollout.groups.is_empty();
         let undone_image = ImageRef::new(&service.spec.image).digest.map(str::to_owned);
@@ -241,6 +255,7 @@ impl Draft {
         }
         let mut rollout = Rollout::clone(&service.rollout);
         rollout.is_rollback = is_rollback;
+        rollout.release = release;
         rollout.proven = None;
         if keeps_groups {
             rollout.rejected.splice(0..0, undone_image);
@@ -284,6 +299,7 @@ impl Draft {
             hooks: rollout.hooks,
             reason: rollout.reason.clone(),
             unattended: rollout.unattended,
+            release: rollout.release.clone(),
             rejected: rollout.rejected.clone(),
         };
         let done = rollout.done.then(|| json(&service.revision));
@@ -292,6 +308,50 @@ impl Draft {
         // The `Done` register counts only if it is at least as new as the rollout register.
         self.writes
             .extend(done.map(|revision| (aspect(Aspect::Done), revision)));
+    }
+}
+
+/// Gives the versions to which the rollout can return the passwords of the `present` one.
+fn with_passwords(mut rollout: Rollout, present: &ServiceSpec) -> Rollout {
+    for earlier in rollout.previous.iter_mut().chain(&mut rollout.proven) {
+        crate::model::passwords::keep(Arc::make_mut(&mut earlier.spec), present);
+        earlier.revision = crate::desired::revision_of(&earlier.spec);
+    }
+    if let Some(update) = rollout.before_restarts.take() {
+        let update = with_passwords(Arc::unwrap_or_clone(update), present);
+        rollout.before_restarts = Some(Arc::new(update));
+    }
+    rollout
+}
+
+/// The rollout as a user's rollback sees it: without the restarts since the last update, and apart from its release.
+fn to_undo(mut rollout: Rollout) -> Rollout {
+    rollout.release = None;
+    if rollout.is_restart() {
+        rollout.previous = rollout.last_update().previous.clone();
+        (rollout.is_rollback, rollout.proven, rollout.done) = (false, None, true);
+    }
+    rollout
+}
+
+/// Whether a failed release has paused, as it does after a migration.
+fn has_halted_release(rollout: &Rollout) -> bool {
+    rollout.paused && rollout.failure().is_some() && rollout.release.is_some()
+}
+
+/// A new service has nothing to go back to, so only its runs matter to the release.
+fn joined(release: &Release, service: &Service, after_failure: bool) -> Option<Release> {
+    (service.rollout.previous.is_some() || service.has_runs()).then(|| Release {
+        id: release.id.clone(),
+        // Its way back would also lead behind the paused release, and thus behind that one's migration.
+        goes_back: release.goes_back && !after_failure,
+    })
+}
+
+fn accept(rollout: &mut Rollout) {
+    let has_gone_back = rollout.is_rollback && rollout.release.is_some() && !rollout.paused;
+    if has_gone_back && !rollout.unattended && rollout.failure().is_some() {
+        rollout.reason = Some(format!("{}a deploy of this version", Phrase::Asked));
     }
 }
 

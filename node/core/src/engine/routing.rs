@@ -235,7 +235,8 @@ impl Engine {
                     self.changed.observed = true;
                     self.replication_input(replication::Input::Report(report), out);
                 }
-                Request::Propose(command) => self.propose_own(command, out),
+                Request::Propose(command) => self.propose_own(vec![command], out),
+                Request::ProposeTogether(commands) => self.propose_own(commands, out),
                 Request::RoutesChanged => self.changed.observed = true,
                 Request::NodeHealth { node, health } => {
                     self.changed.members = true;
@@ -262,14 +263,16 @@ impl Engine {
     }
 
     /// Proposes a change on this node's own initiative, without waiting for the result.
-    fn propose_own(&mut self, command: Command, out: &mut Vec<Effect>) {
+    fn propose_own(&mut self, commands: Vec<Command>, out: &mut Vec<Effect>) {
         // Check the permission first, which is far cheaper than trying the write.
-        if !self.oversees(&command)
-            || command
-                .service()
-                .is_some_and(|service| !self.replication.may_change(service))
-        {
-            if let Command::RecordRuns { service, record } = command {
+        let is_forbidden = |command: &Command| {
+            !self.oversees(command)
+                || command
+                    .service()
+                    .is_some_and(|service| !self.replication.may_change(service))
+        };
+        if commands.iter().any(is_forbidden) {
+            if let Ok([Command::RecordRuns { service, record }]) = <[_; 1]>::try_from(commands) {
                 self.controller.keep_unrecorded(&service, record, self.now);
             }
             return;
@@ -277,7 +280,7 @@ impl Engine {
         self.next_proposal = self.next_proposal.wrapping_add(1) | OWN_PROPOSAL;
         let input = replication::Input::Propose {
             id: ProposalId(self.next_proposal),
-            commands: vec![command],
+            commands,
             author: format!("dunlin on {}", self.config.name),
         };
         self.replication_input(input, out);

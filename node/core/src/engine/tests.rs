@@ -11,6 +11,7 @@ mod pauses;
 mod ports;
 mod proofs;
 mod recall;
+mod releases;
 mod restarts;
 mod stacks;
 mod yielding;

@@ -35,6 +35,7 @@ use crate::services::backups::DueBackup;
 use crate::services::depend::Wait;
 use crate::services::rollout::Rollout;
 use crate::verdict::Scope;
+use crate::services::rollout::release::{Releases, Stay};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Member {
@@ -144,8 +145,18 @@ impl Engine {
     }
 
     /// The automatic rollbacks that the daemon should write now, together with the earlier content of their configs.
-    pub fn due_rollbacks(&self) -> Vec<Command> {
+    /// Each is one change.
+    pub fn due_rollbacks(&self) -> Vec<Vec<Command>> {
         self.controller.due_rollbacks()
+    }
+
+    pub(crate) fn releases(&self) -> Releases<'_> {
+        Releases::of(self.controller.view())
+    }
+
+    /// Why an automatic rollback, its own or that of its release, leaves a service at its present revision.
+    pub fn why_stays(&self, key: &ServiceKey) -> Option<Stay> {
+        self.releases().why_stays(key)
     }
 
     /// The other members of a service's quorum that wait to follow its update.

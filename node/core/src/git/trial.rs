@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use dunlin_state::desired::Service;
 use dunlin_state::model::{self, Claim, FailureAction, Phase, ServiceKey};
 
 use crate::engine::Engine;
+use crate::services::Stay;
 
 const MAX_RESTARTS: u32 = 4;
 
@@ -13,7 +13,8 @@ const MAX_RESTARTS: u32 = 4;
 pub enum Trial {
     /// Its rollout decides.
     Open,
-    /// It waits for a window or a lock, which may take days, or a person has stopped or paused it.
+    /// It waits for a window or a lock, which may take days, or a person has stopped or paused it. Or it has gone back
+    /// with another service.
     Excused,
     /// A person has changed, removed or rolled back the service.
     Overtaken,
@@ -37,6 +38,8 @@ pub fn trial(engine: &Engine, key: &ServiceKey, revision: &str) -> Trial {
         .filter(|claim| claim.slot.service == *key && claim.revision == revision);
     match rollout.failure() {
         Some(why) if is_undone || is_current && rollout.paused => Trial::Failed(why.to_owned()),
+        // The service that it has followed tells why.
+        None if is_undone && rollout.is_undone_automatically() => Trial::Excused,
         _ if !is_current => Trial::Overtaken,
         _ if !service.running || rollout.paused || service.spec.policy.defers_updates() => {
             Trial::Excused
@@ -58,28 +61,42 @@ fn keeps_crashing(claim: &Claim) -> bool {
             && claim.trial != model::Trial::Proven
 }
 
-/// A service among those that a commit has changed whose data it may have migrated. The earlier version could damage
-/// that data, unless a backup has come before the commit or the file asks for the rollback.
-pub fn may_have_migrated<'a>(
+/// The service that keeps the project from returning to its earlier files after the failure of `failed`, and why. The
+/// rules are those of every release. `changed` are the services that the commit has changed or added.
+pub fn hindrance<'a>(
     engine: &Engine,
+    failed: &'a ServiceKey,
     changed: &'a BTreeSet<ServiceKey>,
-) -> Option<&'a ServiceKey> {
-    changed.iter().find(|key| {
-        engine.desired().services.get(key).is_some_and(|service| {
-            let spec = &service.spec;
-            let has_data = spec.may_migrate_data() || engine.cluster().atlas().has_unnamed(key);
-            has_data
-                && service.rollout.previous.is_some()
-                && !service.rollout.is_rollback
-                && !spec.policy.backup_before_update
-                && spec.update.failure_action != FailureAction::Rollback
-        })
+) -> Option<(&'a ServiceKey, Stay)> {
+    let releases = engine.releases();
+    let services = &engine.desired().services;
+    let service = services.get(failed)?;
+    let others = changed.iter().filter(|key| *key != failed);
+    let mut others = others
+        .filter_map(|key| Some((key, services.get(key)?)))
+        .filter(|(_, other)| !other.rollout.is_rollback);
+    if !service.rollout.is_rollback {
+        // The data of a new service has no earlier version that could damage it.
+        let is_new = service.rollout.previous.is_none();
+        let own = releases.hindrance(failed, service);
+        // A backup has come before the commit, so the earlier version cannot do lasting damage.
+        let is_saved =
+            |stay: &Stay| *stay == Stay::Data && service.spec.policy.backup_before_update;
+        let own = own.filter(|stay| !is_saved(stay));
+        if let Some(stay) = own.filter(|stay| !is_new || *stay == Stay::Written) {
+            return Some((failed, stay));
+        }
+        let mut all = others.clone().chain([(failed, service)]);
+        if service.spec.update.failure_action != FailureAction::Rollback
+            && all.clone().any(|(_, one)| one.rollout.previous.is_some())
+            && let Some((key, _)) = all.find(|(key, one)| releases.has_migrated(key, one))
+        {
+            return Some((failed, Stay::Migration(key.clone())));
+        }
+    }
+    // The earlier files remove a new service.
+    others.find_map(|(key, other)| {
+        let stay = releases.hindrance_to_follow(key, other)?;
+        (stay != Stay::New).then_some((key, stay))
     })
-}
-
-/// Whether the failure of this service takes its project back.
-pub fn goes_back(service: &Service) -> bool {
-    service.rollout.is_rollback
-        || !service.spec.policy.pauses_on_failure
-            && service.spec.update.failure_action != FailureAction::Continue
 }

@@ -218,7 +218,8 @@ mod tests {
                     unchecked_tags: schedule.unchecked(),
                     ..NodeReport::default()
                 };
-                polls.push((minute, fault(&web.0, &web.1, [&report]).map(|f| f.kind)));
+                let found = fault(&web.0, &web.1, &Default::default(), [&report]);
+                polls.push((minute, found.map(|f| f.kind)));
             }
         }
         polls.into_iter().unzip()

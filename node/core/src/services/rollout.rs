@@ -14,8 +14,8 @@
 //!   cannot be started, or is not ready in time. A failed slot stays in progress, so that a bad specification never
 //!   replaces more than `parallelism` replicas plus those that the failure ratio allows.
 //! - When more have failed than that ratio allows, no more slots change. The node that ranks first for the service then
-//!   writes the failure action into desired state: a pause, or the previous specification. Two nodes that both think
-//!   they rank first write the same.
+//!   writes the failure action into desired state: a pause, or the previous specification, which takes the rest of
+//!   the [`release`] back too. Two nodes that both think they rank first write the same.
 //! - When every slot is proven, the same node records that the rollout is finished. After that there is no automatic
 //!   rollback: a replica that fails next month says nothing about the update.
 
@@ -23,8 +23,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::desired::{Desired, RolloutChange, Service};
 use dunlin_state::model::{
-    Availability, Claim, Condition, FailureAction, Mode, NodeId, Phase, Phrase, ServiceKey, Slot,
-    Trial, UpdatePolicy,
+    Availability, Claim, FailureAction, Mode, NodeId, Phase, Phrase, ServiceKey, Slot, Trial,
+    UpdatePolicy,
 };
 
 use crate::cluster::Cluster;
@@ -35,6 +35,7 @@ const MAX_REASON: usize = 300;
 mod companions;
 pub(crate) mod fallback;
 mod obstacles;
+pub(crate) mod release;
 pub(crate) mod restarts;
 pub(crate) mod sites;
 pub(crate) mod stages;
@@ -44,6 +45,7 @@ mod stranded;
 mod tests;
 
 pub(crate) use steering::Steering;
+pub use steering::rolled_back;
 
 /// Slots at the new revision that are not proven.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -363,16 +365,8 @@ impl<'a> Rollout<'a> {
         })
     }
 
-    /// No user watches an unattended update, so a pause would leave the service down. But the old version could damage
-    /// data that the new one has migrated.
     fn goes_back_by_default(&self) -> bool {
-        let Service { spec, rollout, .. } = self.service;
-        // A job that it waits for has run with the new image, as a hook has.
-        let mut conditions = spec.depends_on.iter().map(|needs| needs.condition);
-        let has_data = spec.may_migrate_data()
-            || conditions.any(|condition| condition == Condition::ServiceCompletedSuccessfully)
-            || self.cluster.atlas().has_unnamed(self.key);
-        rollout.unattended && !spec.policy.pauses_on_failure && !has_data
+        release::own_hindrance(self.key, self.service, self.cluster).is_none()
     }
 }
 

@@ -1,6 +1,6 @@
 //! The state of a service's unattended updates, which every node derives from shared state.
 
-use dunlin_state::desired::Service;
+use dunlin_state::desired::{Desired, Service};
 use dunlin_state::model::{Advice, ImageRef, NodeReport, Outcome, ServiceKey, advice};
 use dunlin_workloads::images::is_rate_limit;
 
@@ -41,16 +41,17 @@ pub enum UpdateFaultKind {
 pub fn fault<'a>(
     key: &ServiceKey,
     service: &Service,
+    desired: &Desired,
     reports: impl IntoIterator<Item = &'a NodeReport>,
 ) -> Option<UpdateFault> {
     if !service.running {
         return None;
     }
-    failed(key, service).or_else(|| unchecked(key, service, reports))
+    failed(key, service, desired).or_else(|| unchecked(key, service, reports))
 }
 
 /// The fault that desired state alone shows.
-pub fn failed(key: &ServiceKey, service: &Service) -> Option<UpdateFault> {
+pub fn failed(key: &ServiceKey, service: &Service, desired: &Desired) -> Option<UpdateFault> {
     let rollout = Some(&service.rollout).filter(|rollout| rollout.unattended)?;
     let reason = rollout.failure().or_else(|| failed_hook(service))?;
     let undone = rollout.previous.as_ref().filter(|_| rollout.is_rollback);
@@ -70,14 +71,7 @@ pub fn failed(key: &ServiceKey, service: &Service) -> Option<UpdateFault> {
             ", and so did its rollback",
             advice!("push a fixed image, or read {}", Logs(key)),
         ),
-        (false, _) => (
-            UpdateFaultKind::Failed,
-            "",
-            advice!(
-                "push a fixed image, or run {} if the old version can still read its data",
-                RollBack(key.template())
-            ),
-        ),
+        (false, _) => (UpdateFaultKind::Failed, "", push_or_go_back(key, desired)),
     };
     Some(UpdateFault {
         kind,
@@ -85,6 +79,11 @@ pub fn failed(key: &ServiceKey, service: &Service) -> Option<UpdateFault> {
         hint,
         since: None,
     })
+}
+
+pub(crate) fn push_or_go_back(key: &ServiceKey, desired: &Desired) -> Advice {
+    let after = " if the old version can still read its data";
+    Advice::around("push a fixed image, or run ", desired.way_back(key), after)
 }
 
 /// A failed hook holds a rollout without pausing it.

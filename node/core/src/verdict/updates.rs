@@ -1,7 +1,7 @@
 //! Judges a service by its rollout, its registry and its runs.
 
-use dunlin_state::desired::Service;
-use dunlin_state::model::{ImageRef, Level, Mode, Outcome, Phrase, ServiceKey, advice};
+use dunlin_state::desired::{Desired, Service};
+use dunlin_state::model::{Advice, ImageRef, Level, Mode, Outcome, Phrase, ServiceKey, advice};
 
 use super::replicas::Replica;
 use super::{Fault, LATER_MS, SOON_MS, rule};
@@ -23,10 +23,11 @@ const UPDATE_RECENT_MS: u64 = 3_600_000;
 pub(super) fn rollout<'a>(
     key: &ServiceKey,
     service: &Service,
+    desired: &Desired,
     replicas: impl Iterator<Item = Replica<'a>>,
 ) -> Option<Fault> {
     let replicas: Vec<_> = replicas.collect();
-    let mut fault = failure(key, service, replicas.iter().copied())?;
+    let mut fault = failure(key, service, desired, replicas.iter().copied())?;
     let finding = &mut fault.finding;
     if let Some((reason, lines)) = Phrase::LogEnds.around(&finding.reason) {
         finding.last_lines = vec![lines.to_owned()];
@@ -47,6 +48,7 @@ pub(super) fn rollout<'a>(
 fn failure<'a>(
     key: &ServiceKey,
     service: &Service,
+    desired: &Desired,
     replicas: impl Iterator<Item = Replica<'a>>,
 ) -> Option<Fault> {
     let failed =
@@ -55,9 +57,9 @@ fn failure<'a>(
     let rollout = &service.rollout;
     let undo = || match rollout.is_restart() {
         true => advice!("fix the cause, then {}", ResumeRollout(whole)),
-        false => advice!("fix and deploy again, or {}", RollBack(whole)),
+        false => Advice::around("fix and deploy again, or ", desired.way_back(key), ""),
     };
-    if let Some(update) = updates::failed(key, service) {
+    if let Some(update) = updates::failed(key, service, desired) {
         return Some(failed(update.text).next(update.hint));
     }
     match rollout.failure() {
@@ -65,10 +67,15 @@ fn failure<'a>(
             return Some(failed(format!("its update failed; rollout paused: {why}")).next(undo()));
         }
         Some(why) if rollout.is_rollback => {
-            let next = advice!(
-                "fix and deploy again, or stay with this version: {}",
-                Restart(key)
-            );
+            let next = if rollout.release.is_some() {
+                let after = " returns the whole project to this version";
+                Advice::around("fix and deploy again; ", desired.way_back(key), after)
+            } else {
+                advice!(
+                    "fix and deploy again, or stay with this version: {}",
+                    Restart(key)
+                )
+            };
             return Some(
                 failed(format!("its update failed and was rolled back: {why}")).next(next),
             );
@@ -152,7 +159,12 @@ pub(super) fn missing(key: &ServiceKey, service: &Service, view: &ClusterView) -
 
 /// Names the way back from an unfinished update whose replicas crash. A repeated deploy resumes a paused rollout, so
 /// [`blame`] is silent until the next failure.
-pub(super) fn offer_rollback(key: &ServiceKey, service: &Service, outage: &mut Fault) {
+pub(super) fn offer_rollback(
+    key: &ServiceKey,
+    service: &Service,
+    desired: &Desired,
+    outage: &mut Fault,
+) {
     let (rollout, finding) = (&service.rollout, &mut outage.finding);
     let is_open = !(rollout.done || rollout.paused || rollout.is_rollback || rollout.is_restart());
     if is_open
@@ -161,7 +173,7 @@ pub(super) fn offer_rollback(key: &ServiceKey, service: &Service, outage: &mut F
         && finding.cause.is_none()
         && let Some(next) = finding.next_step()
     {
-        let back = advice!("{} undoes its update", RollBack(key.template()));
+        let back = Advice::around("", desired.way_back(key), " undoes its update");
         finding.set_next_step(Some(next.then(back)));
     }
 }
@@ -188,6 +200,7 @@ pub(super) fn blame(service: &Service, outage: &mut Fault, update: &Fault) {
 pub(super) fn suspect<'a>(
     key: &ServiceKey,
     service: &Service,
+    desired: &Desired,
     outage: &mut Fault,
     mut replicas: impl Iterator<Item = Replica<'a>>,
     wall: u64,
@@ -209,11 +222,8 @@ pub(super) fn suspect<'a>(
     {
         let image = ImageRef::shown(&service.spec.image);
         finding.reason = format!("after the automatic update to {image}, {}", finding.reason);
-        finding.set_next_step(Some(advice!(
-            "read {}; push a fixed image, or run {} if the old version can still read its data",
-            Logs(key),
-            RollBack(key.template())
-        )));
+        let next = advice!("read {}", Logs(key)).then(updates::push_or_go_back(key, desired));
+        finding.set_next_step(Some(next));
     }
 }
 

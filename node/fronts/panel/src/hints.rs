@@ -15,6 +15,8 @@ const ACTIONS: &[(ActionKind, &str, &str, &str, &str)] = &[
     (ActionKind::Explain, "SERVICE", "See the service", "the page of {}", ""),
     (ActionKind::Replicas, "SERVICE", "See the service", "the page of {}", ""),
     (ActionKind::RollBack, "SERVICE", "Roll back…", "“Roll back” for {}", "#actions"),
+    (ActionKind::RollBackProject, "PROJECT", "Roll back…", "“Roll back” for {}", "#actions"),
+    (ActionKind::RollBackNamesake, "PROJECT", "Roll back…", "“Roll back” for {}", "#actions"),
     (ActionKind::Restart, "SERVICE", "Restart…", "“Restart” for {}", "#actions"),
     (ActionKind::Start, "SERVICE", "Start…", "“Start” for {}", "#actions"),
     (ActionKind::ResumeRollout, "ANY", "Resume…", "“Resume” under Updates", "/updates"),
@@ -125,7 +127,10 @@ fn place(command: &str) -> Option<(String, String)> {
         Some((label.replace("{}", name), start + end))
     });
     let subject = words.iter().rfind(|word| !word.starts_with('-'))?;
-    let actions = ACTIONS.iter().map(|row| row.0.of(subject));
+    // Advice names a service with its namespace, so a rollback of a bare name is that of a project.
+    let is_meant = |kind: &ActionKind| *kind != ActionKind::RollBack || subject.contains('/');
+    let kinds = ACTIONS.iter().map(|row| row.0).filter(is_meant);
+    let actions = kinds.map(|kind| kind.of(subject));
     further.or_else(|| among(actions, &format!("dunlin {}", words.join(" "))))
 }
 
@@ -200,7 +205,8 @@ mod tests {
             format!("<a {address}>“Restart” for shop/web</a>, then <code>dunlin ls</code>")
         );
         for (kind, ..) in ACTIONS {
-            let action = kind.of("shop/web");
+            let is_project = *kind == ActionKind::RollBackProject;
+            let action = kind.of(if is_project { "shop" } else { "shop/web" });
             let (_, label, address) = offer(&action).unwrap();
             let read = place(action.to_string().trim_matches('`'));
             assert_eq!(read, Some((label, address)), "{action}");

@@ -188,6 +188,9 @@ pub struct ServiceProgress {
     /// The reason for the rollback, if the desired revision is one.
     #[serde(default)]
     pub undone: Option<String>,
+    /// Whether it has gone back only because another service of its release has failed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follows: bool,
     /// Published ports that some nodes cannot open. The service has not converged while one of its ports is closed on
     /// every node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

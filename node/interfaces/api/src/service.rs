@@ -251,6 +251,9 @@ pub struct RolloutStatus {
     /// Whether a user holds this instance at its revision.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub held: bool,
+    /// Why it keeps this revision if its own update, or another one of its release, is to be rolled back automatically.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stays: Option<String>,
 }
 
 /// The past and current specifications of a service.

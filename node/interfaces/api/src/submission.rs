@@ -40,6 +40,9 @@ pub struct SubmissionQuery {
     pub fresh: bool,
     /// Answer as soon as the deploy is written.
     pub at_once: bool,
+    /// A failed update pauses unless the file names another `failure_action`, as `dunlin compose up` needs it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_failed: bool,
     /// The longest wait for hooks, for replicas to stop, and for a renamed service to start.
     pub timeout_ms: Option<u64>,
 }

@@ -87,13 +87,9 @@ impl Controller {
         report
     }
 
-    pub fn due_rollbacks(&self) -> Vec<Command> {
-        self.services
-            .steering
-            .with_configs
-            .values()
-            .cloned()
-            .collect()
+    pub fn due_rollbacks(&self) -> Vec<Vec<Command>> {
+        let written = self.services.written();
+        self.services.steering.due(&written, &self.view)
     }
 
     pub fn claim_count(&self) -> usize {

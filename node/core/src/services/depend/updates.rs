@@ -11,6 +11,9 @@ use dunlin_state::model::{Claim, RunId, ServiceKey};
 use super::boot::is_of_replicas;
 use super::{Gate, State};
 
+/// How the reason of a pause begins if the service has not failed itself.
+pub(crate) const WAITS_FOR: &str = "it waits for ";
+
 /// Whether only replicas of the dependency's newest revision count for `waiting`. `claims` are those of the dependency.
 pub(super) fn needs_newest(waiting: &Service, dependency: &Service, claims: &[&Claim]) -> bool {
     let is_coming = is_coming(dependency, claims);
@@ -57,17 +60,23 @@ pub(super) fn unmet(dependency: &Service, newest: &[&Claim]) -> Option<State> {
 }
 
 impl Gate<'_> {
-    /// Pauses the updates that still wait for one that has failed. Otherwise they would go on once it is rolled back,
-    /// beside the old version. The next deploy resumes them.
-    pub(crate) fn pause_waiting(&self, failed: &ServiceKey, why: &str) -> Vec<Command> {
+    /// Pauses the updates that still wait for one that a failure has `ended`. Otherwise they would go on once it is rolled
+    /// back, beside the old version. The next deploy resumes them.
+    pub(crate) fn pause_waiting(
+        &self,
+        failed: &ServiceKey,
+        ended: &[&ServiceKey],
+        why: &str,
+    ) -> Vec<Command> {
         let mut paused = BTreeSet::new();
-        let mut open = vec![failed];
+        let mut open = ended.to_vec();
         while let Some(awaited) = open.pop() {
             let waiting = self.desired.services.iter().filter(|(key, service)| {
                 let mut needs = service.spec.depends_on.iter().filter(|one| {
                     one.service == *awaited && one.required && is_of_replicas(one.condition)
                 });
                 has_open_update(service)
+                    && !ended.contains(key)
                     && !(service.rollout.paused || service.is_template() || key.is_instance())
                     && needs.any(|one| self.state_for(service, one) != State::Met)
                     && self.wait(key, service).is_some()
@@ -87,7 +96,7 @@ impl Gate<'_> {
                 .map(|one| one.revision.clone()),
             change: RolloutChange::Pause {
                 reason: Some(format!(
-                    "it waits for {failed}, whose update has failed: {why}"
+                    "{WAITS_FOR}{failed}, whose update has failed: {why}"
                 )),
             },
         };

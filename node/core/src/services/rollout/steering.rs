@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 
 use dunlin_state::Now;
-use dunlin_state::desired::Service;
-use dunlin_state::desired::{Command, RolloutChange};
+use dunlin_state::desired::{Command, Desired, RolloutChange, Service};
 use dunlin_state::model::ServiceKey;
 
 use super::Rollout;
+use super::release::Releases;
 use super::sites::Pace;
 use crate::cluster::ClusterView;
 use crate::io::{Outbox, Request};
-use crate::services::depend::Gate;
 use crate::services::turns::{PROPOSE_AGAIN_MS, Turns};
 
 /// Milliseconds from the completion of a rollout until that is written. A user who deploys specifications back to back
@@ -21,14 +20,15 @@ const FINISH_AFTER_MS: u64 = 5_000;
 /// Milliseconds until the completion is proposed again. No running replica waits for it.
 const FINISH_AGAIN_MS: u64 = 60_000;
 
-/// Milliseconds that the daemon has to write a rollback with its configs. After that, only the service goes back.
+/// Milliseconds that the daemon has to write a rollback with its configs. After that, only the services go back.
 const RESTORE_WITHIN_MS: u64 = 15_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Steering {
     turns: Turns,
-    /// The rollbacks that are left to the daemon, since only it can read the earlier content of configs.
-    pub(crate) with_configs: BTreeMap<ServiceKey, Command>,
+    /// The rollbacks that are left to the daemon, since only it can read the earlier content of configs. Each has
+    /// the time of its decision.
+    with_configs: BTreeMap<ServiceKey, (RolloutChange, u64)>,
     pub(crate) pace: Pace,
 }
 
@@ -46,6 +46,7 @@ impl Steering {
     pub(crate) fn review(
         &mut self,
         key: &ServiceKey,
+        written: &Desired,
         view: &ClusterView,
         now: Now,
         out: &mut Outbox,
@@ -71,30 +72,59 @@ impl Steering {
             self.with_configs.remove(key);
             return self.turns.end(key);
         };
-        let restores = matches!(change, RolloutChange::Rollback { .. }) && had_other_items(service);
-        let (rest, again) = match change {
-            RolloutChange::Finish => (FINISH_AFTER_MS, FINISH_AGAIN_MS),
-            _ if restores => (0, RESTORE_WITHIN_MS),
-            _ => (0, PROPOSE_AGAIN_MS),
-        };
-        if self.turns.has_come(key, rest, again, &view.cluster, now) {
-            if let RolloutChange::Pause { reason } | RolloutChange::Rollback { reason } = &change {
-                let why = reason.as_deref().unwrap_or("no reason was recorded");
-                for pause in Gate::of(view).pause_waiting(key, why) {
-                    out.push(Request::Propose(pause));
-                }
+        if change == RolloutChange::Finish {
+            self.with_configs.remove(key);
+            if self
+                .turns
+                .has_come(key, FINISH_AFTER_MS, FINISH_AGAIN_MS, &view.cluster, now)
+            {
+                out.push(Request::Propose(Command::Rollout {
+                    service: key.clone(),
+                    revision: Some(service.revision.clone()),
+                    change,
+                }));
             }
-            let command = Command::Rollout {
-                service: key.clone(),
-                revision: Some(service.revision.clone()),
-                change,
-            };
-            if restores && !self.with_configs.contains_key(key) {
-                self.with_configs.insert(key.clone(), command);
-            } else {
-                out.push(Request::Propose(command));
-            }
+            return;
         }
+        let releases = Releases::of(view);
+        let restores = matches!(change, RolloutChange::Rollback { .. })
+            && releases.with_others(key, service).any(had_other_items);
+        let again = if restores {
+            RESTORE_WITHIN_MS
+        } else {
+            PROPOSE_AGAIN_MS
+        };
+        if !self.turns.has_come(key, 0, again, &view.cluster, now) {
+            return;
+        }
+        let commands = releases.commands(key, change.clone(), written, now.wall);
+        let returning = commands.iter().filter_map(rolled_back);
+        let mut returning = returning.filter_map(|key| view.desired.services.get(key));
+        if returning.any(had_other_items) && !self.with_configs.contains_key(key) {
+            self.with_configs.insert(key.clone(), (change, now.wall));
+        } else {
+            out.push(Request::ProposeTogether(commands));
+        }
+    }
+
+    /// The changes that are left to the daemon. They are worked out anew, since a deploy may have come meanwhile.
+    pub(crate) fn due(&self, written: &Desired, view: &ClusterView) -> Vec<Vec<Command>> {
+        let releases = Releases::of(view);
+        let due = self.with_configs.iter();
+        due.map(|(key, (change, wall))| releases.commands(key, change.clone(), written, *wall))
+            .collect()
+    }
+}
+
+/// The service that a command takes back.
+pub fn rolled_back(command: &Command) -> Option<&ServiceKey> {
+    match command {
+        Command::Rollout {
+            service,
+            change: RolloutChange::Rollback { .. },
+            ..
+        } => Some(service),
+        _ => None,
     }
 }
 

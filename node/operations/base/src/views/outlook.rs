@@ -33,6 +33,7 @@ pub(super) fn progress(
         halted: found.halted().map(text),
         stuck: found.stuck().map(text),
         undone: rollouts::undone(service).filter(|_| !is_run),
+        follows: service.rollout.is_undone_automatically() && service.rollout.failure().is_none(),
         is_canary: found.gaps.contains(&Gap::Canary),
         awaits_hook: found.gaps.iter().any(is_hook) && !service.rollout.paused,
         starting: found.is_starting,

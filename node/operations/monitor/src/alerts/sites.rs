@@ -34,6 +34,8 @@ struct Site {
     known_revision: Option<String>,
     /// When an update that can be rolled back was seen.
     updated: Option<Instant>,
+    /// The command that undoes that update.
+    way_back: String,
     meter: Meter,
     /// At most one.
     probe: JoinSet<Probe>,
@@ -109,6 +111,7 @@ impl Sites {
                     .is_some_and(|known| known != service.revision)
             {
                 site.updated = (!service.rollout.is_rollback).then(Instant::now);
+                site.way_back = desired.way_back(&key).to_string();
             }
             if revision.is_none() || revision != site.revision || split != site.split {
                 (site.revision, site.split, site.probe) = (revision, split, JoinSet::new());
@@ -160,12 +163,8 @@ impl Site {
         let port = silent_port(context, key)
             .map(|port| format!("check that it serves HTTP on port {port}, and "));
         let undo = self.updated.filter(|at| at.elapsed() < RECENT);
-        let undo = undo.map(|_| {
-            format!(
-                "; it was just updated, and `dunlin rollback {}` undoes that",
-                key.template()
-            )
-        });
+        let undo =
+            undo.map(|_| format!("; it was just updated, and {} undoes that", self.way_back));
         let other = self.split.as_ref().map(|Split { service, percent }| {
             format!("its split sends {percent} % to {service}: read `dunlin logs {service}`, and ")
         });

@@ -5,6 +5,7 @@ use std::time::Duration;
 use dunlin_base::handle::Assumed;
 use dunlin_base::{Answer, Caller, Failure};
 use dunlin_core::engine::Engine;
+use dunlin_core::services::rolled_back;
 use dunlin_state::desired::Command;
 use dunlin_state::model::ServiceKey;
 use tokio::time::sleep;
@@ -14,7 +15,7 @@ use crate::Services;
 
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Tries each rollback once. If that fails, the engine rolls the service back by itself.
+/// Tries each rollback once. If that fails, the engine rolls the services back by itself.
 pub async fn roll_back(context: &Services) {
     let mut tried = Vec::new();
     loop {
@@ -24,8 +25,8 @@ pub async fn roll_back(context: &Services) {
             .ask(Engine::due_rollbacks)
             .await
             .unwrap_or_default();
-        for command in due.iter().filter(|command| !tried.contains(*command)) {
-            if let Err(Failure(error)) = Box::pin(write(context, command)).await {
+        for change in due.iter().filter(|change| !tried.contains(*change)) {
+            if let Err(Failure(error)) = Box::pin(write(context, change)).await {
                 tracing::warn!(%error, "this node does not restore the configs of an automatic rollback");
             }
         }
@@ -33,44 +34,31 @@ pub async fn roll_back(context: &Services) {
     }
 }
 
-async fn write(context: &Services, command: &Command) -> Answer<()> {
-    let Command::Rollout {
-        service, revision, ..
-    } = command
-    else {
-        return Ok(());
+async fn write(context: &Services, commands: &[Command]) -> Answer<()> {
+    let caller = &Caller::local(context.name.clone()).needing_no_consent();
+    let revisions = commands.iter().filter_map(|command| match command {
+        Command::Rollout {
+            service, revision, ..
+        } => Some((service.clone(), revision.clone())),
+        _ => None,
+    });
+    // Another node may be faster, or a user may deploy again.
+    let assumed = &Assumed {
+        revisions: revisions.collect(),
+        ..Assumed::default()
     };
-    let caller = &Caller::local(context.name.clone());
-    let propose = |mut commands: Vec<Command>| async move {
-        commands.push(command.clone());
-        // Another node may be faster, or a user may deploy again.
-        let assumed = Assumed {
-            revisions: [(service.clone(), revision.clone())].into(),
-            ..Assumed::default()
-        };
-        context
-            .engine
-            .propose_on(caller, commands, assumed)
-            .await
-            .map_err(Failure::from)
+    let propose = |puts: Vec<Command>| async move {
+        let all = [&puts[..], commands].concat();
+        let proposed = context.engine.propose_on(caller, all, assumed.clone());
+        proposed.await.map_err(Failure::from)
     };
-    let last_good = |engine: &Engine, key: &ServiceKey| {
-        Some(
-            engine
-                .desired()
-                .services
-                .get(key)?
-                .rollout
-                .last_good()
-                .cloned(),
-        )
-    };
-    let earlier = context.about(service.clone(), last_good).await?;
-    let earlier = earlier.as_ref().map(|version| &*version.spec);
-    let restoration = Restoration::plan(context, caller, service, earlier).await?;
+    let returning: Vec<&ServiceKey> = commands.iter().filter_map(rolled_back).collect();
+    let restoration = Restoration::of_release(context, caller, &returning).await?;
     let (_, notes) = restoration.write_by(propose).await?;
+    let names: Vec<String> = returning.iter().map(ToString::to_string).collect();
     for Note { is_warning, text } in notes {
-        context.record(is_warning, format!("in the rollback of {service}, {text}"));
+        let text = format!("in the rollback of {}, {text}", names.join(", "));
+        context.record(is_warning, text);
     }
     Ok(())
 }

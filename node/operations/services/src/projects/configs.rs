@@ -70,7 +70,7 @@ fn is_own(item: &ProjectItem, project: &ProjectKey, desired: &Desired) -> bool {
     item.kind == ItemKind::Secret || owner == Some(&project.name)
 }
 
-async fn stored_items(
+pub(super) async fn stored_items(
     context: &Services,
     caller: &Caller,
     kept: &Kept,
@@ -98,6 +98,43 @@ impl Restoration {
             .engine
             .ask(|engine| engine.desired().clone())
             .await?;
+        Self::plan_in(context, caller, &desired, key, earlier).await
+    }
+
+    /// Plans the automatic return of several services at once. A config that only these use goes back with them.
+    pub(super) async fn of_release(
+        context: &Services,
+        caller: &Caller,
+        keys: &[&ServiceKey],
+    ) -> Answer<Self> {
+        let desired = context.engine.ask(|engine| engine.desired().clone());
+        let desired = desired.await?;
+        let mut all = Self::default();
+        for key in keys {
+            let mut alone = Desired::clone(&desired);
+            alone
+                .services
+                .retain(|other, _| other == *key || !keys.contains(&other));
+            let service = desired.services.get(*key);
+            let earlier = service.and_then(|service| service.rollout.last_good());
+            let earlier = earlier.map(|version| &*version.spec);
+            let mut one = Self::plan_in(context, caller, &alone, key, earlier).await?;
+            one.items
+                .retain(|(_, item, _)| all.items.iter().all(|known| known.1 != *item));
+            one.notes
+                .retain(|note| all.notes.iter().all(|known| known.text != note.text));
+            all.extend(one);
+        }
+        Ok(all)
+    }
+
+    async fn plan_in(
+        context: &Services,
+        caller: &Caller,
+        desired: &Desired,
+        key: &ServiceKey,
+        earlier: Option<&ServiceSpec>,
+    ) -> Answer<Self> {
         let mut plan = Self::default();
         let Some(service) = desired.services.get(key) else {
             return Ok(plan);
@@ -139,9 +176,9 @@ impl Restoration {
         let whole = format!("`dunlin project rollback {project}` restores it");
         for item in items
             .into_iter()
-            .filter(|item| uses(key, earlier, item) && is_own(item, &project, &desired))
+            .filter(|item| uses(key, earlier, item) && is_own(item, &project, desired))
         {
-            plan.add_unless_shared(context, &desired, (key, version), item, &whole);
+            plan.add_unless_shared(context, desired, (key, version), item, &whole);
         }
         let used = |name: &ItemKey| {
             earlier

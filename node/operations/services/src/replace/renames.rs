@@ -88,7 +88,19 @@ pub(super) fn look(
 ) -> (bool, Vec<(Condition, ServiceKey)>) {
     let progress = views::progress(engine, |key| deployed.contains_key(key));
     let conditions = successors.into_iter().map(|key| (judge(engine, &key), key));
-    (progress.iter().all(|one| one.settled), conditions.collect())
+    // A replica that crashes right after its start takes the release back, and the earlier one may need the orphans.
+    let is_settled = progress.iter().all(|one| one.settled && one.proven);
+    (is_settled, conditions.collect())
+}
+
+/// Whether a service has left the mark that the deploy has given it, by an automatic rollback.
+pub(super) fn has_gone_back(engine: &Engine, deployed: &BTreeMap<ServiceKey, String>) -> bool {
+    deployed.iter().any(|(key, written)| {
+        let known = engine.desired().services.get(key);
+        known.is_some_and(|known| {
+            known.rollout.is_undone_automatically() && dunlin_deploy::mark(&known.spec) != *written
+        })
+    })
 }
 
 pub(super) fn judge(engine: &Engine, key: &ServiceKey) -> Condition {

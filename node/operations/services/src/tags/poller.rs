@@ -166,7 +166,7 @@ fn faults(engine: &Engine) -> (BTreeMap<ServiceKey, UpdateFault>, BTreeSet<Servi
     for (key, service) in &engine.desired().services {
         let is_polled =
             service.spec.policy.follow_ms.is_some() && tags::hindrance(service).is_none();
-        let fault = fault(key, service, own);
+        let fault = fault(key, service, engine.desired(), own);
         if (is_polled || fault.is_some())
             && TagQuery::of(engine, key, &service.spec)
                 .is_some_and(|query| tags::is_responsible(engine, &query))

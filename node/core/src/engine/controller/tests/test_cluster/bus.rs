@@ -129,16 +129,21 @@ impl TestCluster {
                     }
                     self.lowest = self.lowest.min(self.served().len());
                 }
-                Request::Propose(command) => {
-                    self.proposers.insert(id);
-                    if !self.unheard.contains(&id) {
-                        self.write(&command);
-                    }
-                    self.proposed.push(command);
-                }
+                Request::Propose(command) => self.take_proposal(id, vec![command]),
+                Request::ProposeTogether(commands) => self.take_proposal(id, commands),
                 Request::Save(write) => self.save(id, write),
                 Request::RoutesChanged | Request::FleetChanged | Request::NodeHealth { .. } => {}
             }
+        }
+    }
+
+    fn take_proposal(&mut self, id: NodeId, commands: Vec<Command>) {
+        self.proposers.insert(id);
+        for command in commands {
+            if !self.unheard.contains(&id) {
+                self.write(&command);
+            }
+            self.proposed.push(command);
         }
     }
 
