@@ -22,8 +22,7 @@ use dunlin_state::model::{DataOperation, INSTANCE_MARK, VolumeId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::answers::answer;
-pub(super) use self::answers::each_answer;
+pub(super) use self::answers::{answer, each_answer};
 use super::volume::coverage;
 use crate::context::{Context, names};
 use crate::failure::Failure;

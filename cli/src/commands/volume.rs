@@ -4,6 +4,7 @@ mod backup;
 pub(super) mod coverage;
 pub(super) mod history;
 mod older;
+mod project;
 mod promote;
 mod prune;
 mod relocate;
@@ -19,6 +20,7 @@ use dunlin_api::{
     ExecFrame, Exit, PING_EVERY, Volume, VolumeCopy, VolumeCreated, VolumeQuery, VolumeStandby,
     VolumeTarget,
 };
+use dunlin_files::archive::project::{HEADER, manifest_length};
 use tokio::fs::File;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
@@ -26,6 +28,7 @@ use tokio::time::timeout;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{Cell, Table, Tone};
+use crate::progress::WaitArgs;
 
 use backup::Backup;
 pub use promote::PromoteArgs;
@@ -57,10 +60,12 @@ pub enum VolumeCommand {
     Rm(RmArgs),
     /// Delete volumes that no service uses
     Prune(prune::PruneArgs),
-    /// Write the data of a volume as a tar archive
+    /// Write the data of a volume, or of a whole project at one moment, as a tar archive
     Export(ExportArgs),
-    /// Fill a volume from a tar archive
+    /// Fill a volume, or the volumes of a project, from a tar archive
     Import(ImportArgs),
+    /// Give a project the data that another project has now
+    Copy(project::CopyArgs),
     /// Move a volume to another node, with the services that use it
     Move(MoveArgs),
     /// Continue with a standby copy of a volume after its node is lost
@@ -109,9 +114,12 @@ pub struct RmArgs {
 /// Arguments of `dunlin volume export`.
 #[derive(Debug, Args)]
 pub struct ExportArgs {
-    /// The volume
-    #[command(flatten)]
-    pub name: VolumeName,
+    /// The volume, or a project for all of its volumes
+    #[arg(value_name = "VOLUME")]
+    pub volume: String,
+    /// The name means a project, even if a volume has it too
+    #[arg(long, conflicts_with_all = ["node", "at"])]
+    pub project: bool,
     /// Export the copy on this node instead of the current one
     #[arg(long, value_name = "NODE")]
     pub node: Option<String>,
@@ -126,9 +134,9 @@ pub struct ExportArgs {
 /// Arguments of `dunlin volume import`.
 #[derive(Debug, Args)]
 pub struct ImportArgs {
-    /// The volume
-    #[command(flatten)]
-    pub name: VolumeName,
+    /// The volume, or a project if the archive is that of a project
+    #[arg(value_name = "VOLUME")]
+    pub volume: String,
     /// The node that gets the data; by default the node that has the volume, else the connected node
     #[arg(long, value_name = "NODE")]
     pub node: Option<String>,
@@ -138,6 +146,9 @@ pub struct ImportArgs {
     /// Read from this file instead of standard input
     #[arg(short, long, value_name = "FILE")]
     pub input: Option<PathBuf>,
+    /// For a project, whose services are restarted
+    #[command(flatten)]
+    pub wait: WaitArgs,
 }
 
 pub async fn run(args: &VolumeArgs, context: &mut Context) -> Result<Exit, Failure> {
@@ -150,6 +161,7 @@ pub async fn run(args: &VolumeArgs, context: &mut Context) -> Result<Exit, Failu
         VolumeCommand::Prune(args) => prune::run(args, context).await,
         VolumeCommand::Export(args) => export(args, context).await,
         VolumeCommand::Import(args) => import(args, context).await,
+        VolumeCommand::Copy(args) => project::copy(args, context).await,
         VolumeCommand::Move(args) => relocate::run(args, context).await,
         VolumeCommand::Promote(args) => promote::run(args, context).await,
     }
@@ -409,14 +421,19 @@ async fn remove(args: &RmArgs, context: &mut Context) -> Result<Exit, Failure> {
 }
 
 async fn export(args: &ExportArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let id = context.volume(&args.name.volume).await?;
-    context.warn_of_copies(std::slice::from_ref(&id)).await?;
     if args.output.is_none() && stdout().is_terminal() {
         return Err(Failure::Usage {
             message: "cannot write an archive to a terminal".to_owned(),
             hint: Some("name a file with -o, or redirect the output".to_owned()),
         });
     }
+    // The request stream must stay open: closing it ends the response.
+    if let Some(project) = project::exported(args, context).await? {
+        let (_input, output) = context.client.export_data(&project).await?;
+        return save(output, &format!("the data of {project}"), args, context).await;
+    }
+    let id = context.volume(&args.volume).await?;
+    context.warn_of_copies(std::slice::from_ref(&id)).await?;
     if let Some(at) = &args.at {
         older::check_id(&id, at, context).await?;
     }
@@ -425,18 +442,24 @@ async fn export(args: &ExportArgs, context: &mut Context) -> Result<Exit, Failur
         copy: args.at.clone(),
         ..VolumeTarget::default()
     };
-    // The request stream must stay open: closing it ends the response.
     let (_input, output) = context.client.export_volume(&id, &target).await?;
-    match &args.output {
-        None => receive(output, &mut tokio::io::stdout(), context).await,
-        Some(path) => {
-            receive_file(output, path, context).await?;
-            context
-                .note_of_data(format!("{id} is in {}", path.display()))
-                .await?;
-            Ok(Exit::Ok)
-        }
-    }
+    save(output, &id.to_string(), args, context).await
+}
+
+async fn save(
+    output: ExecOutput,
+    what: &str,
+    args: &ExportArgs,
+    context: &mut Context,
+) -> Result<Exit, Failure> {
+    let Some(path) = &args.output else {
+        return receive(output, &mut tokio::io::stdout(), context).await;
+    };
+    receive_file(output, path, context).await?;
+    context
+        .note_of_data(format!("{what} is in {}", path.display()))
+        .await?;
+    Ok(Exit::Ok)
 }
 
 /// The file appears only when it is complete.
@@ -487,24 +510,37 @@ async fn receive(
 }
 
 async fn import(args: &ImportArgs, context: &mut Context) -> Result<Exit, Failure> {
-    let id = context.volume(&args.name.volume).await?;
     if args.input.is_none() && stdin().is_terminal() {
         return Err(Failure::Usage {
             message: "cannot read an archive from a terminal".to_owned(),
             hint: Some("name a file with -i, or pass one through standard input".to_owned()),
         });
     }
+    let mut source: Box<dyn AsyncRead + Unpin> = match &args.input {
+        Some(path) => Box::new(File::open(path).await.map_err(|e| with(path, e))?),
+        None => Box::new(tokio::io::stdin()),
+    };
+    let mut start = Vec::new();
+    let mut header = (&mut source).take(HEADER as u64);
+    header.read_to_end(&mut start).await?;
+    let mut archive = start.as_slice().chain(source);
+    if manifest_length(&start).is_some() {
+        return project::import(args, &mut archive, context).await;
+    }
+    let id = context.volume(&args.volume).await?;
     let target = VolumeTarget {
         node: args.node.clone(),
         force: args.force,
         ..VolumeTarget::default()
     };
-    let mut file = match &args.input {
-        Some(path) => Some(File::open(path).await.map_err(|e| with(path, e))?),
-        None => None,
-    };
     let (mut input, output) = context.client.import_volume(&id, &target).await?;
-    feed(file.as_mut(), &mut input, output, context).await?;
+    let mut sink = tokio::io::sink();
+    while_sending(
+        &mut archive,
+        &mut input,
+        receive(output, &mut sink, context),
+    )
+    .await?;
     context.line_of_data(format!("{id} imported")).await?;
     if args.force {
         let text = format!(
@@ -523,17 +559,23 @@ pub(super) async fn feed(
     context: &mut Context,
 ) -> Result<Exit, Failure> {
     let mut sink = tokio::io::sink();
-    let mut ending = std::pin::pin!(receive(output, &mut sink, context));
-    let sent = async {
-        match file {
-            Some(file) => send(file, input).await,
-            None => send(&mut tokio::io::stdin(), input).await,
-        }
-    };
+    let ending = receive(output, &mut sink, context);
+    match file {
+        Some(file) => while_sending(file, input, ending).await,
+        None => while_sending(&mut tokio::io::stdin(), input, ending).await,
+    }
+}
+
+async fn while_sending<T>(
+    archive: &mut (impl AsyncRead + Unpin),
+    input: &mut ExecInput,
+    ending: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let mut ending = std::pin::pin!(ending);
     tokio::select! {
         // The response ends first only on failure.
         ended = &mut ending => ended,
-        sent = sent => {
+        sent = send(archive, input) => {
             sent?;
             ending.await
         }

@@ -15,6 +15,7 @@ pub mod moves;
 pub mod older;
 pub mod paths;
 pub mod pauses;
+pub mod project;
 pub mod promote;
 pub mod protection;
 pub mod refresh;

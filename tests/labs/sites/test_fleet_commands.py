@@ -38,6 +38,7 @@ EXCUSED = {
         "it needs an engine, or does not end; `exec` takes the same path"
     ),
     r"backup recover|state import": "it needs an empty cluster: see the lab own_volumes",
+    r"volume copy": "it needs two projects with data: see cli/tests/project_data.rs",
     r"secret choose": "it needs concurrent writes: see the lab rotation",
     r"backup verify|volume prune": "see the lab own_backups, and `volume rm`",
     r"service \w+|rollout (undo|restart)|nodes (ls|update|demote)|whoami": "it is another spelling, or a program",

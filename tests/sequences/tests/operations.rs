@@ -8,8 +8,8 @@ macro_rules! routes {
 
 const DRAWN: &[Route] = routes! {
     Submit DeployProject EditProject RollBackProject DockerApi PutSecret PutConfig
-    Stop Start Scale Update Steer Remove Teardown Undo
-    ImportVolume MoveVolume BackUpVolume RestoreVolume
+    Stop Start Scale Update Steer Remove Teardown Undo RollBack
+    ImportVolume MoveVolume BackUpVolume RestoreVolume CopyData
     AddBackupTarget UpdateBackupTarget RemoveBackupTarget ScheduleBackups RollBackData
     SetRepository SyncRepository PromoteVolume RecoverCluster CreateBundle ApplyBundle Leave SetRights
     RunOneOff AskRun RetryRun
@@ -31,7 +31,7 @@ const EXCUSED: &[(&str, &[Route])] = &[
     (
         "they change nothing in the cluster",
         routes! {
-            Plan PlanSecret Images ImageLayers CheckLogin ExportVolume VerifyBackup CheckBackupTarget TestAlert TestLogTarget
+            Plan PlanSecret Images ImageLayers CheckLogin ExportVolume ExportData VerifyBackup CheckBackupTarget TestAlert TestLogTarget
         },
     ),
     (
@@ -49,6 +49,10 @@ const EXCUSED: &[(&str, &[Route])] = &[
         routes! {
             CreateVolume RemoveVolume RemoveBackup RekeyBackupTarget ReplaceBackupTarget
         },
+    ),
+    (
+        "it does what CopyData does, with an archive as the source",
+        routes! { ImportData },
     ),
     (
         "they are parts of RecoverCluster",

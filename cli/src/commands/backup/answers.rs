@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 
 /// Prints progress notes until the result arrives.
-pub(super) async fn answer<T: DeserializeOwned>(
+pub(in crate::commands) async fn answer<T: DeserializeOwned>(
     output: ExecOutput,
     context: &mut Context,
 ) -> Result<T, Failure> {

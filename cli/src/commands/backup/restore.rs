@@ -47,13 +47,16 @@ pub(super) async fn run(args: &RestoreArgs, context: &mut Context) -> Result<Exi
     let (id, at) = moment(args.at.as_deref(), context)?;
     let volumes = saved(&args.volume, DataOperation::Restore, id.as_deref(), context).await?;
     let is_whole = args.path.is_none() && args.new.is_none();
+    let copy = copy_instead(args, context).await?;
     if (args.only || !is_whole) && volumes.len() > 1 {
         let names = Vec::from_iter(volumes.iter().map(|(volume, _)| volume.to_string())).join(", ");
-        return Err(Failure::usage(format!(
-            "name one of the volumes of {}: {names}",
-            args.volume
-        )));
+        return Err(Failure::Usage {
+            message: format!("name one of the volumes of {}: {names}", args.volume),
+            hint: copy,
+        });
     }
+    copy.into_iter()
+        .try_for_each(|hint| context.out.note(hint))?;
     if volumes.len() > 1 {
         check_stopped(&volumes, context).await?;
     }
@@ -105,6 +108,19 @@ pub(super) async fn run(args: &RestoreArgs, context: &mut Context) -> Result<Exi
     }
     show_set(all, volumes.len(), context)?;
     Ok(Exit::Ok)
+}
+
+/// The hint for a user who has named two projects, although `--as` names a volume.
+async fn copy_instead(args: &RestoreArgs, context: &Context) -> Result<Option<String>, Failure> {
+    let Some(new) = &args.new else {
+        return Ok(None);
+    };
+    let projects = context.client.projects().await?.projects;
+    let is_project = |name: &str| projects.iter().any(|one| one.project.to_string() == name);
+    let from = &args.volume;
+    Ok((is_project(from) && is_project(new)).then(|| {
+        format!("--as names a new volume; `dunlin volume copy {from} {new}` gives the project {new} the present data of {from}")
+    }))
 }
 
 fn report_set(

@@ -15,16 +15,17 @@ mod tree;
 mod unpack;
 
 pub use dunlin_files::archive::{
-    PIECE, Piece, PieceReader, PieceWriter, Tee, build, explain, finish, open, pieces,
+    PIECE, Piece, PieceReader, PieceWriter, Tee, build, build_part, explain, finish, open, pieces,
+    project,
 };
 pub use exchange::Exchange;
 pub(crate) use pack::names;
-pub use pack::{pack, pack_as};
+pub use pack::{pack, pack_as, pack_part};
 pub use removed::{delete_kept, discard_aside, kept, kept_path, record_kept};
 pub use shelf::{discard, put_in_place, scratch, set_aside, sync};
 pub(crate) use shelf::{list, recover, sweep};
 pub(crate) use tree::Attributes;
-pub use unpack::unpack;
+pub use unpack::{unpack, unpack_selected};
 
 /// Maximum directory depth. Each level holds a file descriptor open while it is packed.
 pub(crate) const MAX_DEPTH: usize = 128;

@@ -49,9 +49,11 @@ mod plugin;
 mod plugin_call;
 mod private;
 mod project;
+mod project_data;
 mod rebalance;
 mod rights;
 mod role;
+mod rollback;
 pub mod routes;
 mod service;
 mod snapshot;
@@ -154,12 +156,16 @@ pub use project::{
     ARCHIVE_TYPE, AnswerChoice, ChangedSecrets, DeployedItem, DeployedProject, FileFault,
     FileWarning, ProjectQuery, PullWhen,
 };
+pub use project_data::{
+    CopiedVolume, DataCopyOrder, DataCopyReport, DataImportOrder, OtherPassword,
+};
 pub use rebalance::{NodeUse, PlannedMove, RebalancePlan, RebalanceRequest, StayingService};
 pub use rights::{
     Permission, PermissionQuery, Pool, PoolList, PoolRequest, ProviderCheck, RightsChange,
     RoleList, RoleVerbs,
 };
 pub use role::{RoleRequest, RoleResponse};
+pub use rollback::{RollbackReport, RollbackRequest, RollbackSubject, UndoneOperation};
 pub use service::{
     AutoscaleStatus, ChangeReport, ChangeResponse, DeployRequest, DeployResponse, DeployService,
     DeployedService, KnownProject, PendingStop, RemoveRequest, Replica, ReplicaList, ReplicaQuery,

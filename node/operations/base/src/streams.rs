@@ -13,8 +13,8 @@ mod request;
 
 pub use admission::{Admitted, admit, peer};
 pub use request::{
-    BackupReason, BackupRequest, CertificateRequest, CopyAct, OneOffAct, PauseWork, Restore,
-    StoredAct, StreamRequest, Verify, VolumeAct,
+    ArchivePart, BackupReason, BackupRequest, CertificateRequest, CopyAct, OneOffAct, PauseWork,
+    ProjectAct, Restore, StoredAct, StreamRequest, Verify, VolumeAct,
 };
 
 use std::io;

@@ -41,7 +41,7 @@ use crate::{Data, removed, switch};
 
 pub(crate) use catalog::Listing;
 pub use recover::Addresses;
-pub(crate) use save::join;
+pub(crate) use save::{join, lines_here};
 pub(crate) use schedule::follow;
 pub(crate) use turns::Turns;
 

@@ -70,7 +70,7 @@ fn decoded(text: &str) -> Answer<Bytes> {
 }
 
 /// Runs the work while its frames are read, and ends them with its result.
-fn respond<F>(work: impl FnOnce(DuplexStream) -> F) -> ByteStream
+pub(crate) fn respond<F>(work: impl FnOnce(DuplexStream) -> F) -> ByteStream
 where
     F: Future<Output = (Answer<()>, DuplexStream)> + Send + 'static,
 {

@@ -15,6 +15,7 @@ pub mod operations;
 pub mod paths;
 mod pause;
 mod progress;
+pub mod project;
 mod removed;
 mod saved_state;
 pub mod standby;

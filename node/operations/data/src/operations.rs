@@ -2,7 +2,7 @@
 
 pub mod backups;
 pub mod history;
-mod kept;
+pub(crate) mod kept;
 pub(crate) mod series;
 pub mod state;
 pub mod undo;

@@ -38,10 +38,11 @@ pub(crate) struct SharedPause<'a> {
     at: AtomicU64,
 }
 
-struct Peer {
-    node: Destination,
-    frames: Frames<ReadHalf<Stream>>,
-    into: WriteHalf<Stream>,
+/// The other end of a stream on which nodes work in step.
+pub(crate) struct Peer {
+    pub(crate) node: Destination,
+    pub(crate) frames: Frames<ReadHalf<Stream>>,
+    pub(crate) into: WriteHalf<Stream>,
 }
 
 impl<'a> SharedPause<'a> {
@@ -61,12 +62,16 @@ impl<'a> SharedPause<'a> {
         leader: NodeId,
         stream: Stream,
     ) -> Result<Self, ErrorBody> {
-        let peers = vec![Mutex::new(Peer::new(locate(server, leader).await?, stream))];
-        Ok(Self {
-            peers,
+        let leader = Peer::new(locate(server, leader).await?, stream);
+        Ok(Self::led_by(server, volumes, leader))
+    }
+
+    pub(crate) fn led_by(server: &'a Data, volumes: &'a [VolumeId], leader: Peer) -> Self {
+        Self {
+            peers: vec![Mutex::new(leader)],
             is_leader: false,
             ..Self::lead(server, volumes)
-        })
+        }
     }
 
     /// Adds a node, and waits until it has [accepted](Self::accept).
@@ -78,10 +83,20 @@ impl<'a> SharedPause<'a> {
                 .open(&node, StreamRequest::Pause { volumes, work }),
         )
         .await;
-        let mut peer = Peer::new(node, stream.map_err(|failure| failure.0)?);
+        self.add(Peer::new(node, stream.map_err(|failure| failure.0)?))
+            .await
+    }
+
+    /// Like [`Self::invite`], for a node that another request has asked.
+    pub(crate) async fn add(&mut self, mut peer: Peer) -> Result<(), ErrorBody> {
         peer.receive::<()>(self.server).await?;
         self.peers.push(Mutex::new(peer));
         Ok(())
+    }
+
+    /// Ends the pause, and keeps its streams.
+    pub(crate) fn into_peers(self) -> Vec<Peer> {
+        self.peers.into_iter().map(Mutex::into_inner).collect()
     }
 
     pub(crate) async fn accept(&self) -> Result<(), ErrorBody> {
@@ -89,19 +104,9 @@ impl<'a> SharedPause<'a> {
     }
 
     pub(crate) async fn end(self, result: Result<(), ErrorBody>) {
-        for mut peer in self.peers.into_iter().map(Mutex::into_inner) {
-            if let Err(body) = &result {
-                let message = format!("on {}: {}", self.server.name, body.message);
-                let _gone = frames::write(
-                    &mut peer.into,
-                    &ExecFrame::Failed(ErrorBody {
-                        message,
-                        ..body.clone()
-                    }),
-                )
-                .await;
-            }
-            let _gone = peer.into.shutdown().await;
+        let server = self.server;
+        for peer in self.into_peers() {
+            peer.end(server, &result).await;
         }
     }
 
@@ -147,19 +152,8 @@ impl<'a> SharedPause<'a> {
     }
 
     async fn send(&self, message: &impl Serialize) -> Result<(), ErrorBody> {
-        let text = serde_json::to_vec(message).map_err(|error| failed(&error))?;
-        let mut all = Vec::from_iter(
-            text.chunks(PIECE)
-                .map(|piece| ExecFrame::Output(Bytes::copy_from_slice(piece))),
-        );
-        all.push(ExecFrame::Exit(0));
         for peer in &self.peers {
-            let mut peer = peer.lock().await;
-            for frame in &all {
-                if frames::write(&mut peer.into, frame).await.is_err() {
-                    return Err(peer.gone());
-                }
-            }
+            peer.lock().await.send(message).await?;
         }
         Ok(())
     }
@@ -172,7 +166,7 @@ impl Barrier for SharedPause<'_> {
 }
 
 impl Peer {
-    fn new(node: Destination, stream: Stream) -> Self {
+    pub(crate) fn new(node: Destination, stream: Stream) -> Self {
         let (from, into) = tokio::io::split(stream);
         Self {
             node,
@@ -181,7 +175,30 @@ impl Peer {
         }
     }
 
-    fn gone(&self) -> ErrorBody {
+    pub(crate) async fn send(&mut self, message: &impl Serialize) -> Result<(), ErrorBody> {
+        let text = serde_json::to_vec(message).map_err(|error| failed(&error))?;
+        let pieces = text.chunks(PIECE).map(Bytes::copy_from_slice);
+        for frame in pieces.map(ExecFrame::Output).chain([ExecFrame::Exit(0)]) {
+            if frames::write(&mut self.into, &frame).await.is_err() {
+                return Err(self.gone());
+            }
+        }
+        Ok(())
+    }
+
+    /// Closes the stream, after a failure with its reason.
+    pub(crate) async fn end(mut self, server: &Data, result: &Result<(), ErrorBody>) {
+        if let Err(body) = result {
+            let body = ErrorBody {
+                message: format!("on {}: {}", server.name, body.message),
+                ..body.clone()
+            };
+            let _gone = frames::write(&mut self.into, &ExecFrame::Failed(body)).await;
+        }
+        let _gone = self.into.shutdown().await;
+    }
+
+    pub(crate) fn gone(&self) -> ErrorBody {
         ErrorBody::new(
             ErrorCode::PeerUnreachable,
             format!(
@@ -191,7 +208,10 @@ impl Peer {
         )
     }
 
-    async fn receive<T: DeserializeOwned>(&mut self, server: &Data) -> Result<T, ErrorBody> {
+    pub(crate) async fn receive<T: DeserializeOwned>(
+        &mut self,
+        server: &Data,
+    ) -> Result<T, ErrorBody> {
         let text = tokio::select! {
             text = self.frames.output(&self.node, STEP) => text.map_err(|failure| failure.0)?,
             () = lost(server, self.node.node) => return Err(self.gone()),
@@ -200,7 +220,7 @@ impl Peer {
     }
 }
 
-async fn locate(server: &Data, node: NodeId) -> Result<Destination, ErrorBody> {
+pub(crate) async fn locate(server: &Data, node: NodeId) -> Result<Destination, ErrorBody> {
     server
         .engine
         .ask(move |engine| place(engine, node, &node.short()))

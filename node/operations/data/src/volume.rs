@@ -188,12 +188,18 @@ pub(crate) async fn send(
     path: PathBuf,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(), ErrorBody> {
-    let (sender, mut archive) = pieces();
     let name = name.to_owned();
-    let packing = spawn_blocking(move || {
-        let out = BufWriter::with_capacity(PIECE, PieceWriter(sender));
-        pack_as(&name, &path, out)
-    });
+    send_packed(move |out| pack_as(&name, &path, out), to).await
+}
+
+/// Sends what `pack` writes. It returns the number of entries that it has skipped.
+pub(crate) async fn send_packed(
+    pack: impl FnOnce(BufWriter<PieceWriter>) -> io::Result<u64> + Send + 'static,
+    to: &mut (impl AsyncWrite + Unpin),
+) -> Result<(), ErrorBody> {
+    let (sender, mut archive) = pieces();
+    let packing =
+        spawn_blocking(move || pack(BufWriter::with_capacity(PIECE, PieceWriter(sender))));
     loop {
         let frame = match timeout(PING_EVERY, archive.recv()).await {
             Ok(Some(piece)) => ExecFrame::Output(piece.map_err(|e| failed(&e))?),

@@ -16,6 +16,7 @@ pub mod projects;
 pub mod queues;
 mod replace;
 mod reruns;
+pub mod rollback;
 pub mod rollouts;
 pub mod runs;
 pub mod services;
@@ -78,7 +79,9 @@ impl Services {
         let all = futures::future::join_all([
             resume::<replace::Replacement>(self),
             resume::<teardown::Teardown>(self),
+            resume::<rollback::Swap>(self),
             resume::<projects::rollback::Rollback>(self),
+            resume::<projects::copy::DataCopy>(self),
             self.data.resume(),
         ]);
         async { drop(all.await) }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dunlin_base::streams::BackupRequest;
 use dunlin_base::streams::{Admitted, IncomingStream, StreamRequest, admit};
-use dunlin_data::{adoption, backup, moves, paths, standby, volume};
+use dunlin_data::{adoption, backup, moves, paths, project, standby, volume};
 use dunlin_images::{blobs, image, stored};
 use dunlin_ingress::http_proxy;
 use dunlin_runtime::ImagePiles;
@@ -125,6 +125,20 @@ async fn dispatch(subjects: Arc<Subjects>, incoming: IncomingStream, stop: Cance
                 work,
             )))
             .await;
+        }
+        StreamRequest::ProjectData {
+            namespace,
+            parts,
+            act,
+        } => {
+            let order = project::Order {
+                from: from.unwrap_or(data.node),
+                namespace,
+                parts,
+                act,
+            };
+            stop.run_until_cancelled(Box::pin(project::serve(data, stream, order)))
+                .await;
         }
         StreamRequest::Copy { volume, act } => {
             let from = from.unwrap_or(data.node);

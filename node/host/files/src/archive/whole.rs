@@ -7,7 +7,7 @@ use std::io::{self, Chain, Cursor, Read, Write};
 
 use tar::{Archive, Builder};
 
-const BLOCK: usize = 512;
+pub(super) const BLOCK: usize = 512;
 
 /// Magic numbers of compressed files, each with the program that decompresses it.
 const COMPRESSED: [(&[u8], &str); 4] = [
@@ -47,6 +47,20 @@ pub fn build<W: Write, T>(
     } else {
         builder.into_inner()?.flush()?;
     }
+    filled
+}
+
+/// Like [`build`], but without the end marker, for an archive that further entries continue.
+///
+/// # Errors
+/// As for [`build`].
+pub fn build_part<W: Write, T>(
+    out: W,
+    fill: impl FnOnce(&mut Builder<Output<W>>) -> io::Result<T>,
+) -> io::Result<T> {
+    let mut builder = Builder::new(Output(Some(out)));
+    let filled = fill(&mut builder).and_then(|filled| builder.get_mut().flush().map(|()| filled));
+    builder.get_mut().0 = None;
     filled
 }
 

@@ -16,7 +16,7 @@ use rustix::io::Errno;
 use tar::{Builder, EntryType, Header};
 
 use super::tree::extended;
-use super::{ENCODED, EXTENDED, MAX_DEPTH, build};
+use super::{ENCODED, EXTENDED, MAX_DEPTH, build, build_part};
 
 /// Writes everything below `root` as an archive. Returns the number of skipped entries: those that are not files,
 /// directories or symbolic links, such as sockets and devices.
@@ -32,23 +32,33 @@ pub fn pack(root: &Path, out: impl Write) -> io::Result<u64> {
 /// # Errors
 /// As for [`pack`].
 pub fn pack_as(name: &Path, root: &Path, out: impl Write) -> io::Result<u64> {
+    build(out, |builder| pack_root(builder, name, root))
+}
+
+/// Like [`pack_as`], but without the end marker.
+///
+/// # Errors
+/// As for [`pack`].
+pub fn pack_part(name: &Path, root: &Path, out: impl Write) -> io::Result<u64> {
+    build_part(out, |builder| pack_root(builder, name, root))
+}
+
+fn pack_root(builder: &mut Builder<impl Write>, name: &Path, root: &Path) -> io::Result<u64> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let directory = rustix::fs::open(root, flags, Mode::empty())?;
-    build(out, |builder| {
-        let mut skipped = 0;
-        // The owner of the volume's root directory matters too, because programs write there.
-        let file = File::from(directory.try_clone()?);
-        pack_extended(builder, &file)?;
-        let mut own = header(EntryType::Directory, &file)?;
-        let shown = if name.as_os_str().is_empty() {
-            Path::new(".")
-        } else {
-            name
-        };
-        builder.append_data(&mut own, shown, io::empty())?;
-        pack_directory(builder, &directory, name, 0, &mut skipped)?;
-        Ok(skipped)
-    })
+    let mut skipped = 0;
+    // The owner of the volume's root directory matters too, because programs write there.
+    let file = File::from(directory.try_clone()?);
+    pack_extended(builder, &file)?;
+    let mut own = header(EntryType::Directory, &file)?;
+    let shown = if name.as_os_str().is_empty() {
+        Path::new(".")
+    } else {
+        name
+    };
+    builder.append_data(&mut own, shown, io::empty())?;
+    pack_directory(builder, &directory, name, 0, &mut skipped)?;
+    Ok(skipped)
 }
 
 /// The names in a directory that belong to its data, sorted.

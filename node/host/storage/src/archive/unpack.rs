@@ -43,15 +43,32 @@ pub fn unpack(from: impl Read, root: &Path) -> Result<(), BadArchive> {
     unpack_within(from, root, MAX_UNFINISHED)
 }
 
+/// Like [`unpack`], but only these directories at the top of the archive, with their content.
+///
+/// # Errors
+/// As for [`unpack`].
+pub fn unpack_selected(from: impl Read, root: &Path, names: &[&str]) -> Result<(), BadArchive> {
+    unpack_from(from, root, MAX_UNFINISHED, Some(names))
+}
+
 pub(super) fn unpack_within(
     from: impl Read,
     root: &Path,
     max_unfinished: usize,
 ) -> Result<(), BadArchive> {
+    unpack_from(from, root, max_unfinished, None)
+}
+
+fn unpack_from(
+    from: impl Read,
+    root: &Path,
+    max_unfinished: usize,
+    selected: Option<&[&str]>,
+) -> Result<(), BadArchive> {
     let limit = HeaderLimit::default();
     let mut archive = open(limit.reader(from))?;
     let tree = Tree::open(root)?;
-    match unpack_entries(&mut archive, &limit, &tree, max_unfinished) {
+    match unpack_entries(&mut archive, &limit, &tree, max_unfinished, selected) {
         Err(BadArchive::Io(error)) => Err(explain(archive, &error).into()),
         Err(error) => Err(error),
         Ok(directories) => {
@@ -72,6 +89,7 @@ fn unpack_entries(
     limit: &HeaderLimit,
     tree: &Tree,
     max_unfinished: usize,
+    selected: Option<&[&str]>,
 ) -> Result<Unfinished, BadArchive> {
     let mut directories = BTreeMap::from([(Vec::new(), ROOT)]);
     for entry in limit.entries(archive.entries()?) {
@@ -85,8 +103,11 @@ fn unpack_entries(
         let Some(parts) = inside(&path) else {
             return Err(hostile("is an absolute path, or has '..' in it"));
         };
-        // Allow one more level, for a file in the deepest directory.
-        if parts.len() > MAX_DEPTH + 1 {
+        if selected.is_some_and(|names| !is_below(&parts, names)) {
+            continue;
+        }
+        // Allow one more level for a file in the deepest directory, and one for a selected directory.
+        if parts.len() > MAX_DEPTH + 1 + usize::from(selected.is_some()) {
             return Err(hostile("is too deep"));
         }
         let attributes = attributes(&mut entry)?;
@@ -123,6 +144,11 @@ fn unpack_entries(
         })?;
     }
     Ok(directories)
+}
+
+fn is_below(path: &[OsString], names: &[&str]) -> bool {
+    path.first()
+        .is_some_and(|top| names.iter().any(|name| top == name))
 }
 
 /// Attributes of the volume's root directory if the archive has no entry for it.

@@ -23,6 +23,7 @@ const UNCHECKED: &[Route] = &[
     op::PlanSecret::ROUTE,
     op::Images::ROUTE,
     op::ExportVolume::ROUTE,
+    op::ExportData::ROUTE,
     op::CheckBackupTarget::ROUTE,
     // Docker's client negotiates its own version.
     op::DockerApi::ROUTE,

@@ -131,6 +131,25 @@ macro_rules! data_rows { ($($before:tt)*) => { $crate::operations! { $($before)*
         frames(target VolumeId query VolumeTarget) -> String,
         by dunlin_data::operations::volumes::import, client import_volume;
 
+    /// Exports all volumes of a project, as they are at one moment, as one tar archive. The frames are those of a
+    /// volume's export.
+    ExportData: POST "/v1/projects/{namespace}/{name}/data/export" in "volumes" needs WriteIn to Data,
+        frames(target ProjectKey) -> String,
+        by dunlin_data::project::export, client export_data;
+
+    /// Fills a project's volumes from the archive of a project, and restarts its services. The frames are those of a
+    /// volume's import; 7 is the DataCopyReport.
+    ImportData: POST "/v1/projects/{namespace}/{name}/data/import" in "volumes" needs WriteIn to Data,
+        frames(target ProjectKey query DataImportOrder) -> String,
+        by dunlin_services::projects::copy::import, client import_data;
+
+    /// Fills a project's volumes with those of another project, as they are at one moment, and restarts its services.
+    /// Needs the same right in both projects, and goes on if the client leaves. The response uses the same frames as a
+    /// backup; 7 is the DataCopyReport.
+    CopyData: POST "/v1/projects/{namespace}/{name}/data/copy" in "volumes" needs WriteIn to Data,
+        frames(target ProjectKey query DataCopyOrder) -> String,
+        by dunlin_services::projects::copy::copy, client copy_data;
+
     /// Makes a signed file with the state and the images of a site of leaves. The frames are those of a volume's export.
     CreateBundle: POST "/v1/bundles" in "nodes" needs Admin,
         frames(query BundleOrder) -> String,

@@ -127,6 +127,29 @@ pub enum StreamRequest {
         volumes: Vec<VolumeId>,
         work: PauseWork,
     },
+    /// Read or replace this node's volumes of a project, in step with other nodes.
+    ProjectData {
+        namespace: String,
+        /// Each has a directory of its own in the archive.
+        parts: Vec<ArchivePart>,
+        act: ProjectAct,
+    },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchivePart {
+    pub directory: String,
+    pub volume: VolumeId,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ProjectAct {
+    Send {
+        /// Whether other nodes pause their replicas at the same moment.
+        is_shared: bool,
+    },
+    Receive,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -331,6 +354,10 @@ impl StreamRequest {
                 | VolumeAct::RemoveAside
                 | VolumeAct::Create => Always(WriteIn, volume.namespace()),
             },
+            Self::ProjectData { namespace, act, .. } => match act {
+                ProjectAct::Send { .. } => Remotely(WriteIn, namespace),
+                ProjectAct::Receive => Always(WriteIn, namespace),
+            },
             Self::Move { volume, .. } => Always(WriteIn, volume.namespace()),
             Self::Backup(request) => match request {
                 BackupRequest::Save { volume, .. } => Remotely(WriteIn, volume.namespace()),
@@ -385,6 +412,11 @@ impl StreamRequest {
                 .map(|backup| &backup.volume)
                 .chain([&restore.volume])
                 .collect(),
+            Self::ProjectData {
+                parts,
+                act: ProjectAct::Receive,
+                ..
+            } => parts.iter().map(|part| &part.volume).collect(),
             _ => Vec::new(),
         };
         all.into_iter()

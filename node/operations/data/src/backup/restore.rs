@@ -29,7 +29,7 @@ use crate::volume::{failed, unanswered};
 pub(crate) struct Scratch(pub(crate) PathBuf);
 
 impl Scratch {
-    fn release(self) -> PathBuf {
+    pub(crate) fn release(self) -> PathBuf {
         std::mem::take(&mut std::mem::ManuallyDrop::new(self).0)
     }
 }

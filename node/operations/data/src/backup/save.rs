@@ -392,7 +392,7 @@ async fn close(
 }
 
 /// The line of each volume. Fails unless all are active on this node.
-pub(super) async fn lines_here(server: &Data, set: &[VolumeId]) -> Result<Vec<Lineage>, ErrorBody> {
+pub(crate) async fn lines_here(server: &Data, set: &[VolumeId]) -> Result<Vec<Lineage>, ErrorBody> {
     let copies = server
         .engine
         .ask(|engine| Vec::from_iter(dunlin_core::data::active_copies(engine)))
