@@ -37,13 +37,9 @@ pub use self::successors::{co_writers, contemporaries};
 pub const TOGETHER_MS: u64 = 10 * 60_000;
 
 /// The risks that a rollback accepts by itself: a user who goes back expects to lose the ports, routes, values and files
-/// that came later.
-pub const OF_ROLLBACKS: [RiskKind; 4] = [
-    RiskKind::ClosedRoute,
-    RiskKind::EmptyVariable,
-    RiskKind::DroppedFile,
-    RiskKind::Unenforced,
-];
+/// that came later. A rollback makes no backup, so it does not miss the one before an update either.
+pub const OF_ROLLBACKS: &str =
+    "closed-route,empty-variable,dropped-file,unenforced,fewer-copies:backup_before_update";
 
 /// The cluster before a change.
 pub trait Before {
@@ -145,7 +141,7 @@ pub fn assess(
     }
     let mut consent = consent.clone();
     if commands.iter().any(goes_back) {
-        consent = consent.and_kinds(&OF_ROLLBACKS);
+        consent = consent.and(OF_ROLLBACKS, false);
     }
     let commands = cluster.completed(commands.to_vec());
     let mut parts = commands.chunks(MAX_COMMANDS);

@@ -486,6 +486,7 @@ fn unsaved_updates(change: &Change<'_>, old: &Mounted<'_>) -> Option<Risk> {
         let message = format!(
             "{source} is not backed up before this update or later ones, since 'backup_before_update' is gone"
         );
-        Risk::new(RiskKind::FewerCopies, source, message, "keep 'backup_before_update'")
+        let key = "backup_before_update";
+        Risk::new(RiskKind::FewerCopies, key, message, format!("keep '{key}'"))
     })
 }

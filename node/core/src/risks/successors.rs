@@ -44,8 +44,9 @@ pub fn contemporaries<'a>(
             .filter_map(|(new, life)| Some((new, &life.as_ref()?.0)));
         later.any(|(new, began)| {
             // A deploy removes the old name only once the new one runs.
+            let is_orphan = old.removal.as_ref().is_some_and(|one| one.is_of_deploy);
             let went_at_its_start = began.time > created.time
-                && old.at.abs_diff(began.time) < new.at.saturating_sub(old.at);
+                && (is_orphan || old.at.abs_diff(began.time) < new.at.saturating_sub(old.at));
             began.counter > removal.counter
                 || (went_at_its_start && is_same_program(&old.spec, &new.spec))
         })

@@ -226,7 +226,14 @@ fn the_end_of_backups_before_updates_needs_consent() {
     let cluster = Cluster::with(saved.clone());
     assert_eq!(cluster.risks(&[deploy("db", saved)]), "");
     let unsaved = deploy("db", database("data:/db"));
-    assert_eq!(cluster.risks(&[unsaved]), "fewer-copies:data!");
+    let commands = [unsaved];
+    assert_eq!(
+        cluster.risks(&commands),
+        "fewer-copies:backup_before_update!"
+    );
+    let of_rollback = Consent::default().and(OF_ROLLBACKS, false);
+    let answer = check(&cluster, commands.into(), &of_rollback);
+    assert!(answer.unwrap().is_ok());
 }
 
 #[test]
@@ -262,7 +269,7 @@ fn a_new_password_and_ended_copies_need_consent_unless_their_update_has_failed()
         "fewer-copies:data! changed-password:DB_PASSWORD!"
     );
     let db = updated.desired.services.get_mut(&key("db")).unwrap();
-    db.rollout.reason = Some("slot 0 exited with code 1".to_owned());
+    Arc::make_mut(&mut db.rollout).reason = Some("slot 0 exited with code 1".to_owned());
     assert_eq!(updated.risks(&back), "");
     assert_eq!(
         updated.risks(&[deploy("db", with("third", 1))]),

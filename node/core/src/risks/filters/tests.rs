@@ -109,7 +109,7 @@ fn a_change_that_opens_a_filtered_port_is_refused() {
 
 #[test]
 fn the_refusal_has_the_list_only_if_it_fits_all_ports() {
-    let fix = |new: &Value| refused(&json!({}), new).remove(0).fix.unwrap();
+    let fix = |new: &Value| refused(&json!({}), new).remove(0).fix;
     let line = "{allow: [192.0.2.7/32, 10.200.0.0/16, 127.0.0.1/32, \"::1/128\"]}";
     assert!(fix(&port(5432, 5432)).contains(line));
     let ports = json!([{"published": 5432, "target": 5432}, {"published": 81, "target": 81}]);
