@@ -6,9 +6,7 @@ use std::io::Write as _;
 use std::path::{Component, Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use dunlin_api::{
-    Exit, FileKind, ProjectKey, StoredFile, StoredFiles, VersionQuery,
-};
+use dunlin_api::{Exit, FileKind, ProjectKey, StoredFile, StoredFiles, VersionQuery};
 use dunlin_files::modes;
 
 use super::operation;

@@ -91,7 +91,10 @@ pub(super) async fn send(
         dry_run: true,
         ..request.clone()
     };
-    let plan = match operation::patient(&context.client).roll_back(&question).await {
+    let plan = match operation::patient(&context.client)
+        .roll_back(&question)
+        .await
+    {
         Err(ClientError::Answered(body)) if migration::can_stand_in(&body, &request) => {
             let report = migration::roll_back(&request, &context.client).await?;
             return conclude(report, wait, context).await;
@@ -119,7 +122,10 @@ pub(super) async fn send(
     };
     let accepted = Accepted::new(false, request.accept.clone());
     let report = sharing::send(accepted, context, send).await?;
-    let notes = report.notes.iter().filter(|note| !plan.notes.contains(note));
+    let notes = report
+        .notes
+        .iter()
+        .filter(|note| !plan.notes.contains(note));
     let notes = notes.cloned().collect();
     conclude(RollbackReport { notes, ..report }, wait, context).await
 }
@@ -197,10 +203,21 @@ async fn conclude(
     if let [only] = &report.services[..]
         && report.operation == UndoneOperation::Update
         && is_text
-        && !context.client.rollout(&only.service).await?.sites.is_empty()
+        && !context
+            .client
+            .rollout(&only.service)
+            .await?
+            .sites
+            .is_empty()
     {
         // An update that some sites had not proven is skipped, so the target may be older than the user expects.
-        let image = context.client.inspect(&only.service).await?.spec.image.clone();
+        let image = context
+            .client
+            .inspect(&only.service)
+            .await?
+            .spec
+            .image
+            .clone();
         let revision = show::short(&only.revision);
         let text = format!("all sites return to revision {revision} {image}");
         context.out.note(text.trim_end())?;

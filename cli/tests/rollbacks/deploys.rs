@@ -46,7 +46,10 @@ fn after_a_failed_deploy_no_rollback_goes_too_far_or_forward() {
     let deploy = |web: Value, db: &str, cache: &str| {
         let mut with_data = database("data");
         with_data["environment"]["VERSION"] = json!(db);
-        shop.deploy(&json!({"web": web, "db": with_data, "cache": service(cache)}), "")
+        shop.deploy(
+            &json!({"web": web, "db": with_data, "cache": service(cache)}),
+            "",
+        )
     };
     deploy(service("1"), "1", "1").expect(0, &[]);
     deploy(service("2"), "2", "2").expect(0, &[]);
@@ -82,12 +85,17 @@ fn rotated() -> Shop {
 #[test]
 fn a_service_goes_back_with_the_present_password_on_request() {
     let shop = rotated();
-    let said = ["DATABASE_URL", "--keep-passwords", "--accept changed-password"];
+    let said = [
+        "DATABASE_URL",
+        "--keep-passwords",
+        "--accept changed-password",
+    ];
     let refused = shop.run("rollback shop/web").expect(6, &said).text;
     assert!(!refused.contains("first") && !refused.contains("second"));
     let url = || shop.variable("web", "DATABASE_URL");
     assert_eq!(url(), "postgres://app:second@db/v2");
-    shop.run("rollback shop/web --keep-passwords").expect(0, &[]);
+    shop.run("rollback shop/web --keep-passwords")
+        .expect(0, &[]);
     assert_eq!(url(), "postgres://app:second@db/v1");
 
     shop.run("rollback shop --accept changed-password")
@@ -103,7 +111,10 @@ fn a_project_keeps_the_present_password_in_its_stored_files_too() {
         shop.run(line)
             .expect(6, &["DATABASE_URL, POSTGRES_PASSWORD"]);
     }
-    let history = || shop.run("diff shop/db --list -q").text.lines().count();
+    let history = || {
+        let listed = shop.run("diff shop/db --list").expect(0, &["REVISION"]);
+        listed.text.lines().count()
+    };
     let revisions = history();
     shop.run("rollback shop --keep-passwords").expect(0, &[]);
     let url = shop.variable("web", "DATABASE_URL");
@@ -150,7 +161,8 @@ fn a_rollback_that_needs_consent_says_so_on_every_front() {
             .expect(0, &[]);
         shop.fill(volume, volume);
     }
-    shop.run("rollback shop").expect(6, &["--accept other-data"]);
+    shop.run("rollback shop")
+        .expect(6, &["--accept other-data"]);
     let question = shop.press("do=rollback");
     let accept = field(&question, "accept");
     shop.press(&format!("do=rollback&accept={accept}"));

@@ -60,7 +60,8 @@ fn a_volume_that_was_removed_earlier_is_an_operation_of_its_own() {
     shop.run("down shop -v -y").expect(0, &[]);
     shop.run("rollback shop").expect(0, &[]);
     assert_eq!([shop.rows("data"), shop.rows("data2")], ["data", ""]);
-    shop.run("rollback shop").expect(0, &["Undoing the removal"]);
+    shop.run("rollback shop")
+        .expect(0, &["Undoing the removal"]);
     assert_eq!([shop.rows("data"), shop.rows("data2")], ["data", "data2"]);
 }
 
@@ -87,7 +88,8 @@ fn a_secret_that_no_service_mounts_returns_with_its_removal() {
     let secrets = json!({"key": {"file": shop.write("key", "k")}});
     shop.deploy_file(&json!({"services": {"web": web}, "secrets": secrets}), "")
         .expect(0, &[]);
-    shop.deploy(&json!({"web": service("2")}), "").expect(0, &[]);
+    shop.deploy(&json!({"web": service("2")}), "")
+        .expect(0, &[]);
     let listed = || shop.run("secret ls -q").expect(0, &["key"]).text;
     let before = listed();
     shop.run("down shop").expect(0, &[]);

@@ -20,7 +20,7 @@ impl RollbackQuestion<'_> {
     pub fn page(&self, frame: &Frame) -> Html {
         let content = html! {
             h1 { "Before you go on" }
-            p.gap { (prose(&self.plan.headline())) }
+            p.gap { (prose(self.plan.headline().trim_end_matches(':'))) }
             ul { @for line in &self.plan.returns { li { (prose(line)) } } }
             @if let Some(refusal) = self.refusal {
                 p.gap { (prose(&refusal.message)) }

@@ -40,7 +40,9 @@ pub async fn roll_back(context: &Services, call: Call<op::RollBack>) -> Answer<R
         let text = format!("{subject} has changed in the meantime; nothing was changed");
         return Err(Failure::new(ErrorCode::Conflict, text));
     }
-    consent::check(context, caller, &request, &plan).boxed().await?;
+    consent::check(context, caller, &request, &plan)
+        .boxed()
+        .await?;
     perform(context, caller, &request, plan).boxed().await
 }
 
@@ -58,7 +60,9 @@ async fn perform(
             }
         }
         Way::Deploy { project, basis } => {
-            let work = plan_deploy(context, caller, request, project, basis).boxed().await?;
+            let work = plan_deploy(context, caller, request, project, basis)
+                .boxed()
+                .await?;
             add_deployed(&mut report, work.run(context, caller).boxed().await?);
         }
         Way::DeployWithData { project, backup } => {

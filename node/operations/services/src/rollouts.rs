@@ -6,13 +6,15 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use dunlin_api::{
-    ChangeReport, ErrorBody, ErrorCode, HistoryEntry as Change, RevisionEntry, RevisionList, RolloutStatus,
-    RolloutStep, op,
+    ChangeReport, ErrorBody, ErrorCode, HistoryEntry as Change, RevisionEntry, RevisionList,
+    RolloutStatus, RolloutStep, op,
 };
 use dunlin_base::views::rollouts::BY;
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
-use dunlin_state::desired::{Aspect, Command, HistoryEntry, Previous, RolloutChange, read_spec, revision_of};
+use dunlin_state::desired::{
+    Aspect, Command, HistoryEntry, Previous, RolloutChange, read_spec, revision_of,
+};
 use dunlin_state::model::{
     Claim, Mode, Outcome, Phase, RunId, ServiceKey, ServiceSpec, Slot, Trial,
 };
@@ -161,10 +163,12 @@ pub(crate) async fn revision(
     let asked = key.clone();
     let list = move |engine: &Engine| trace(engine.history(&asked), None);
     let mut list = context.engine.ask(list).await?.into_iter();
-    let earlier = list.find(|entry| entry.revision == revision).ok_or_else(|| {
-        let body = ErrorBody::new(ErrorCode::Refused, "this revision is not kept any more");
-        Failure(body.with_hint(format!("`dunlin diff {key} --list` shows those that are")))
-    })?;
+    let earlier = list
+        .find(|entry| entry.revision == revision)
+        .ok_or_else(|| {
+            let body = ErrorBody::new(ErrorCode::Refused, "this revision is not kept any more");
+            Failure(body.with_hint(format!("`dunlin diff {key} --list` shows those that are")))
+        })?;
     Ok(Previous {
         spec: earlier.spec.into(),
         revision: earlier.revision,

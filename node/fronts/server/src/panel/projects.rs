@@ -7,8 +7,7 @@ use axum::extract::Path;
 use axum::response::{IntoResponse, Response};
 use dunlin_api::{
     ConvergenceQuery, ErrorBody, ErrorCode, LogQuery, LogRecord, Operation as _, ProjectKey,
-    ProjectSummary, ServiceQuery, ServiceSummary, SyncRequest, TeardownRequest,
-    op,
+    ProjectSummary, ServiceQuery, ServiceSummary, SyncRequest, TeardownRequest, op,
 };
 use dunlin_deploy::{PROJECT_LABEL, ProjectParts};
 use dunlin_panel::{Fields, Notice, Project, Projects, project_path};

@@ -17,7 +17,8 @@ pub(super) async fn project(
     if let Some(shown) = fields.given("subject") {
         let history = reader.api.ask::<op::ProjectVersions>(project).await;
         if reader.or_trouble(history)?.basis != shown {
-            let text = "the project was deployed or rolled back in the meantime; nothing was changed";
+            let text =
+                "the project was deployed or rolled back in the meantime; nothing was changed";
             return Err(reader.trouble(ErrorBody::new(ErrorCode::Conflict, text)));
         }
     }

@@ -3,8 +3,8 @@
 use axum::extract::Path;
 use axum::response::{IntoResponse, Response};
 use dunlin_api::{
-    BackupOrder, ErrorBody, ErrorCode, Operation as _, ProjectKey, RestoreOrder,
-    Volume, VolumeTarget, op,
+    BackupOrder, ErrorBody, ErrorCode, Operation as _, ProjectKey, RestoreOrder, Volume,
+    VolumeTarget, op,
 };
 use dunlin_panel::{Fields, VolumePage, volume_path};
 use dunlin_state::model::VolumeId;

@@ -170,7 +170,12 @@ pub async fn roll_back(context: &Services, call: Call<op::RollBackData>) -> Answ
     // The restored data has the earlier passwords.
     let accept = format!("{},{}", call.body.accept, RiskKind::ChangedPassword.name());
     let work = match plan.basis {
-        Some(_) => Box::pin(Rollback::plan(context, &caller, project, plan.basis, accept)).await?,
+        Some(_) => {
+            Box::pin(Rollback::plan(
+                context, &caller, project, plan.basis, accept,
+            ))
+            .await?
+        }
         None => Rollback::of_data_alone(project, accept),
     };
     answer.report = Some(work.with(data).run(context, &caller).await?);

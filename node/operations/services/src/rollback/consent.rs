@@ -74,7 +74,8 @@ async fn other_refusal(
     let caller = &caller.accepting(RiskKind::ChangedPassword.name(), false);
     let failure = match way {
         Way::Deploy { project, basis } => {
-            let planned = super::plan_deploy(context, caller, request, project.clone(), basis.clone());
+            let planned =
+                super::plan_deploy(context, caller, request, project.clone(), basis.clone());
             planned.await.err()?
         }
         Way::Updates(keys) if request.revision.is_none() => {
@@ -84,7 +85,12 @@ async fn other_refusal(
                 change: RolloutChange::Undo { reason: None },
             };
             let commands = keys.iter().map(undo).collect();
-            context.engine.warnings(caller, commands).await.err()?.into()
+            context
+                .engine
+                .warnings(caller, commands)
+                .await
+                .err()?
+                .into()
         }
         _ => return None,
     };

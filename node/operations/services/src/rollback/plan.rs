@@ -22,7 +22,7 @@ use dunlin_state::windows::in_words;
 use super::last::{self, Last};
 use super::subject::{self, Subject};
 use super::swap::Swap;
-use crate::projects::rollback::outlook::{Deploys, Outlook};
+use crate::projects::rollback::outlook::{Deploys, Outlook, edit_times};
 use crate::projects::with_data;
 use crate::{Services, rollouts};
 
@@ -85,7 +85,12 @@ impl Plan {
         report.passwords.retain(|name| {
             !request.keep_passwords && !caller.consent.names(&format!("{kind}:{name}"))
         });
-        let said = format!("{} {:?} {}", report.headline(), report.returns, report.basis);
+        let said = format!(
+            "{} {:?} {}",
+            report.headline(),
+            report.returns,
+            report.basis
+        );
         report.basis = ContentId::of(said.as_bytes()).to_string();
         Ok(plan)
     }
@@ -112,7 +117,9 @@ impl Planner<'_> {
         };
         let namesake = namesake.filter(|project| {
             let is_other = |key: &ServiceKey| key.namespace() != project.namespace;
-            let means_other = keys.iter().any(|key| is_other(key) && is_here(key.namespace()));
+            let means_other = keys
+                .iter()
+                .any(|key| is_other(key) && is_here(key.namespace()));
             !means_other && self.caller.may_write(&project.namespace).is_ok()
         });
         let mut note = None;
@@ -136,7 +143,11 @@ impl Planner<'_> {
         let [key] = &keys[..] else {
             let names: Vec<_> = keys.iter().map(|key| format!("'{key}'")).collect();
             return Err(ambiguous(
-                format!("several services are named '{}': {}", request.name, names.join(", ")),
+                format!(
+                    "several services are named '{}': {}",
+                    request.name,
+                    names.join(", ")
+                ),
                 "write the name in full, or choose a namespace with -n".to_owned(),
             ));
         };
@@ -179,7 +190,9 @@ impl Planner<'_> {
             return Ok(false);
         };
         let failed = Deploys::read(self.context, &project).await?.gone_back;
-        Ok(failed.is_some_and(|at| service.jobs.deployed < at))
+        let asked = key.clone();
+        let edited = move |engine: &Engine| edit_times(engine, &asked).first().copied();
+        Ok(self.context.engine.ask(edited).await? < failed)
     }
 
     async fn updates(&self, subject: &impl ToString, keys: Vec<ServiceKey>) -> Answer<Plan> {
@@ -238,7 +251,11 @@ impl Planner<'_> {
                     && rollout.failure().is_some()
             });
             Past {
-                last: if has_services { Last::Deploy } else { Last::Removal },
+                last: if has_services {
+                    Last::Deploy
+                } else {
+                    Last::Removal
+                },
                 removal: removals::last(engine, &removed, &asked),
                 has_failed: is_paused,
             }

@@ -60,7 +60,10 @@ pub(super) fn find(engine: &Engine, caller: &Caller, request: &RollbackRequest) 
     let is_kept = history::kept(engine).any(|(_, kept)| Some(&kept.volume) == volume.as_ref());
     match removals::named(&removed, name, namespace)? {
         Some(Named::Service(one)) => {
-            let present = project.ok().flatten().filter(|one| has_services(engine, one));
+            let present = project
+                .ok()
+                .flatten()
+                .filter(|one| has_services(engine, one));
             match present.filter(|_| !name.contains('/') && namespace.is_none()) {
                 Some(project) => Err(both(&project, &one.service)),
                 None => Ok(Subject::Gone(Target::Services(Taken::alone(*one)))),

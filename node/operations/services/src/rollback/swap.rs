@@ -58,7 +58,9 @@ impl Swap {
             let users = replaced.iter().flat_map(|one| remove::users(engine, one));
             let users: BTreeSet<_> = users.collect();
             let running = engine.desired().services.iter().filter(|(key, service)| {
-                let is_part = project.as_ref().is_some_and(|its| its.has(key, &service.spec));
+                let is_part = project
+                    .as_ref()
+                    .is_some_and(|its| its.has(key, &service.spec));
                 service.running && service.jobs.run.is_none() && (is_part || users.contains(key))
             });
             let stopped: Vec<_> = running.map(|(key, _)| key.clone()).collect();

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use dunlin_base::{Answer, Caller};
 use dunlin_core::engine::Engine;
 use dunlin_deploy::mark;
-use dunlin_state::desired::{Aspect, Service};
+use dunlin_state::desired::Aspect;
 use dunlin_state::model::{ProjectKey, ServiceKey};
 use dunlin_state::windows::in_words;
 
@@ -35,14 +35,13 @@ pub(crate) struct Update {
     pub(crate) is_undone: bool,
 }
 
-/// When a service got the version that it has, or from which it has gone back by itself.
-fn updated_at(engine: &Engine, key: &ServiceKey, service: &Service) -> u64 {
-    let edits = engine.history(key).into_iter();
-    let edits = edits.filter(|edit| matches!(edit.aspect, Aspect::Spec | Aspect::Image) && !edit.lost);
-    let mut times: Vec<_> = edits.map(|edit| edit.time).collect();
+/// The times at which a service's specification was written, newest first.
+pub(crate) fn edit_times(engine: &Engine, key: &ServiceKey) -> Vec<u64> {
+    let mut edits = engine.history(key);
+    edits.retain(|edit| matches!(edit.aspect, Aspect::Spec | Aspect::Image) && !edit.lost);
+    let mut times: Vec<_> = edits.iter().map(|edit| edit.time).collect();
     times.dedup();
-    let index = usize::from(service.rollout.is_undone_automatically());
-    times.get(index).copied().unwrap_or(0)
+    times
 }
 
 impl Deploys {
@@ -63,11 +62,16 @@ impl Deploys {
             ..Self::default()
         };
         let lasting = stored.services.iter();
-        let lasting = lasting.filter(|(key, one)| one.spec.policy.hook.is_none() && !key.is_one_off());
+        let lasting =
+            lasting.filter(|(key, one)| one.spec.policy.hook.is_none() && !key.is_one_off());
         for (key, service) in lasting {
-            let at = updated_at(engine, key, service);
-            let is_undone = service.rollout.is_undone_automatically() && !service.rollout.unattended;
-            if is_undone && service.rollout.release.is_some() && service.jobs.deployed > written {
+            let times = edit_times(engine, key);
+            // The newest edit of a service that has gone back by itself is that rollback.
+            let update = usize::from(service.rollout.is_undone_automatically());
+            let at = times.get(update).copied().unwrap_or(0);
+            let is_undone =
+                service.rollout.is_undone_automatically() && !service.rollout.unattended;
+            if is_undone && service.rollout.release.is_some() && times.first() > Some(&written) {
                 deploys.gone_back = deploys.gone_back.max(Some(at));
             }
             let update = service.rollout.last_update();
@@ -118,7 +122,9 @@ impl Outlook {
                 returns.push(format!("{key} is removed; its volumes stay"));
             }
         }
-        let gone = earlier.iter().filter(|key| !stored.services.contains_key(key));
+        let gone = earlier
+            .iter()
+            .filter(|key| !stored.services.contains_key(key));
         returns.extend(gone.map(|key| format!("{key} comes back")));
         let at = stored.versions.deployed_at(version).filter(|at| *at > 0);
         let when = at.map_or_else(|| "the deploy before".to_owned(), in_words);

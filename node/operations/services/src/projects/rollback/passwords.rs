@@ -67,8 +67,9 @@ pub(super) async fn keep(
     let present = stored.versions.get(0).unwrap_or(&none);
     let mut done: Vec<Rotation> = Vec::new();
     for rotation in changed(context, caller, stored, files).await? {
-        let is_same =
-            |other: &Rotation| other.earlier == rotation.earlier && other.present == rotation.present;
+        let is_same = |other: &Rotation| {
+            other.earlier == rotation.earlier && other.present == rotation.present
+        };
         if !done.iter().any(is_same) && !files.rotate(&rotation, present) {
             let text = format!(
                 "cannot keep the password in {}, since no line of the earlier files has it",
