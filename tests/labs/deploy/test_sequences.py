@@ -23,3 +23,14 @@ def test_sequences(hosts: list[Host]) -> None:
         done = subprocess.run([built("sequences"), *lab, "--seed", str(seed)])
         require(done.returncode == 0, f"the sequence {seed} fails")
         run("docker", "--host", front(hosts[0]), "stack", "rm", f"p{seed}")
+
+
+@pytest.mark.long
+@pytest.mark.docker
+@pytest.mark.usefixtures("hosts")
+def test_sequences_of_releases() -> None:
+    """the sequences of releases, with real daemons and engines"""
+    drawn = seeds(*range(1, 7))
+    lab = ["--lab", str(OPTIONS.work), "--binary", OPTIONS.binary, "--image", IMAGE]
+    chosen = ["--releases", "--seed", str(drawn[0]), "--count", str(len(drawn)), "--jobs", "3"]
+    require(subprocess.run([built("sequences"), *lab, *chosen]).returncode == 0, "a sequence fails")

@@ -1,6 +1,8 @@
 //! What a sequence needs from a cluster of three nodes. Commands go to the first one.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::process::Stdio;
 
 use bytes::Bytes;
 use dunlin_api::{ErrorBody, Operation};
@@ -8,7 +10,9 @@ use dunlin_base::streams::Stream;
 use dunlin_base::{Answer, Call};
 use dunlin_services::Services;
 use http_body_util::{BodyExt as _, Full};
+use hyper::client::conn::http1;
 use serde_json::Value;
+use tokio::process::Command;
 
 use crate::file::File;
 
@@ -27,6 +31,7 @@ pub(crate) struct Replica {
     pub(crate) id: String,
     pub(crate) version: String,
     pub(crate) image: String,
+    pub(crate) variables: BTreeMap<String, String>,
     /// Where this process finds the replica's `/data`.
     pub(crate) data: Option<PathBuf>,
     /// The same for `/shared`, where the application reads the database's data.
@@ -47,6 +52,8 @@ pub(crate) trait Cluster {
     ) -> Said<O::Response>;
     /// A connection to Docker's API.
     async fn docker(&self) -> Stream;
+    /// Runs Dunlin's program as a client of the first node.
+    async fn command(&self, command: &mut Command) -> Ended;
     /// `dunlin deploy`
     async fn deploy(&self, file: &File, accept: &[&str]) -> Said;
     /// `docker stack deploy`
@@ -79,6 +86,22 @@ pub(crate) trait Cluster {
     }
 }
 
+/// The exit code of a program, and all that it has printed.
+pub(crate) struct Ended {
+    pub(crate) code: i32,
+    pub(crate) text: String,
+}
+
+/// Runs a program without a terminal.
+pub(crate) async fn output(command: &mut Command) -> Ended {
+    let output = command.stdin(Stdio::null()).output().await;
+    let output = output.unwrap_or_else(|error| panic!("{command:?} does not start: {error}"));
+    Ended {
+        code: output.status.code().unwrap_or(i32::MAX),
+        text: String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned(),
+    }
+}
+
 pub(crate) fn text_of(error: impl Into<dunlin_base::Failure>) -> String {
     let ErrorBody { message, hint, .. } = error.into().0;
     format!("{message}; {}", hint.unwrap_or_default())
@@ -102,27 +125,44 @@ pub(crate) async fn http(
     path: &str,
     body: impl Into<Bytes>,
 ) -> Said<Value> {
-    let exchange = async {
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(hyper_util::rt::TokioIo::new(stream)).await?;
+    let mut connection = Connection::open(stream).await?;
+    connection.send(method, path, body).await
+}
+
+pub(crate) struct Connection(http1::SendRequest<Full<Bytes>>);
+
+impl Connection {
+    pub(crate) async fn open(stream: Stream) -> Said<Self> {
+        let opened = http1::handshake(hyper_util::rt::TokioIo::new(stream)).await;
+        let (sender, connection) = opened.map_err(|error| error.to_string())?;
         tokio::spawn(connection);
-        let head = hyper::Request::builder()
+        Ok(Self(sender))
+    }
+
+    pub(crate) async fn send(
+        &mut self,
+        method: &str,
+        path: &str,
+        body: impl Into<Bytes>,
+    ) -> Said<Value> {
+        let request = hyper::Request::builder()
             .method(method)
             .uri(path)
             .header("host", "dunlin")
-            .header("content-type", "application/json");
-        let answer = sender
-            .send_request(
-                head.body(Full::new(body.into()))
-                    .expect("the request is valid"),
-            )
-            .await?;
-        hyper::Result::Ok((answer.status(), answer.collect().await?.to_bytes()))
-    };
-    let (status, body) = exchange.await.map_err(|error| error.to_string())?;
-    match status.is_success() {
-        true => Ok(serde_json::from_slice(&body).unwrap_or_default()),
-        false => Err(String::from_utf8_lossy(&body).trim().to_owned()),
+            .header("content-type", "application/json")
+            .body(Full::new(body.into()))
+            .expect("the request is valid");
+        let exchange = async {
+            self.0.ready().await?;
+            let answer = self.0.send_request(request).await?;
+            hyper::Result::Ok((answer.status(), answer.collect().await?.to_bytes()))
+        };
+        let (status, body) = exchange.await.map_err(|error| error.to_string())?;
+        if status.is_success() {
+            Ok(serde_json::from_slice(&body).unwrap_or_default())
+        } else {
+            Err(String::from_utf8_lossy(&body).trim().to_owned())
+        }
     }
 }
 

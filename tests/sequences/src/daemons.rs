@@ -1,8 +1,8 @@
 //! A cluster of real daemons and engines, which a lab has started, with Dunlin's and Docker's command lines.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
-use std::process::Stdio;
 use std::time::Duration;
 
 use dunlin_api::routes::{fill, with_query};
@@ -14,19 +14,18 @@ use serde_json::{Value, json};
 use tokio::net::UnixStream;
 use tokio::process::Command;
 
-use crate::cluster::{Cluster, NODES, Replica, Said, http, items, text, typed};
+use crate::cluster::{Cluster, Ended, NODES, Replica, Said, http, items, output, text, typed};
 use crate::file::File;
 use crate::fronts::notes;
 
 #[derive(clap::Args)]
 pub(crate) struct Lab {
     /// Use the daemons and engines whose sockets are in this folder
-    #[arg(long, required = false, requires_all = ["binary", "image"])]
+    #[arg(long, required = false, requires = "image")]
     lab: PathBuf,
-    /// Dunlin's program
-    #[arg(long, required = false)]
-    binary: String,
-    /// An image with `sleep` that all engines have
+    #[arg(skip)]
+    pub(crate) binary: String,
+    /// An image with `sh`, `sleep` and `httpd` that all engines have
     #[arg(long, required = false)]
     image: String,
 }
@@ -59,17 +58,8 @@ impl Lab {
             .current_dir(&self.lab)
             .env("DUNLIN_HOST", socket("api"))
             .env("DOCKER_HOST", socket("docker"));
-        let output = command
-            .stdin(Stdio::null())
-            .output()
-            .await
-            .expect("the program starts");
-        let said = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
-        if output.status.success() {
-            Ok(said)
-        } else {
-            Err(said)
-        }
+        let Ended { code, text } = output(&mut command).await;
+        if code == 0 { Ok(text) } else { Err(text) }
     }
 
     fn write(&self, file: &File) {
@@ -102,6 +92,11 @@ impl Cluster for Lab {
 
     async fn docker(&self) -> Stream {
         self.connect("a/docker.sock").await
+    }
+
+    async fn command(&self, command: &mut Command) -> Ended {
+        let socket = format!("unix://{}/a/api.sock", self.lab.display());
+        output(command.env("DUNLIN_HOST", socket)).await
     }
 
     async fn deploy(&self, file: &File, accept: &[&str]) -> Said {
@@ -232,9 +227,12 @@ impl Cluster for Lab {
                     String::new(),
                 )
                 .await;
-            let version = items(&found["Config"]["Env"])
+            let variables: BTreeMap<_, _> = items(&found["Config"]["Env"])
                 .iter()
-                .find_map(|pair| text(pair).strip_prefix("VERSION="));
+                .filter_map(|pair| text(pair).split_once('='))
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .collect();
+            let version = variables.get("VERSION").cloned();
             let has_data = items(&found["Mounts"])
                 .iter()
                 .any(|mount| mount["Destination"] == "/data");
@@ -242,7 +240,8 @@ impl Cluster for Lab {
                 namespace: project.to_owned(),
                 service: service.to_owned(),
                 id: format!("{id} {}", found["State"]["StartedAt"]),
-                version: version.to_owned(),
+                version,
+                variables,
                 image: text(&found["Image"]).to_owned(),
                 data: has_data.then(|| format!("/proc/{}/root/data", found["State"]["Pid"]).into()),
                 shared: None,

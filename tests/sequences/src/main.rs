@@ -10,6 +10,7 @@ mod fronts;
 mod interruption;
 mod memory;
 mod neighbour;
+mod releases;
 mod rules;
 mod stack;
 mod steps;
@@ -23,7 +24,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use clap::Parser;
 use dunlin_services::projects::planner;
 
-use crate::rules::Violation;
+use crate::cluster::Cluster;
+use crate::rules::{Verdict, Violation};
 
 #[derive(Parser)]
 struct Args {
@@ -39,6 +41,12 @@ struct Args {
     /// End each sequence with this interrupted operation, instead of a drawn one
     #[arg(long, value_enum)]
     ending: Option<user::Ending>,
+    /// Draw only sequences of releases, which a fifth of the seeds are otherwise
+    #[arg(long, conflicts_with = "ending")]
+    releases: bool,
+    /// Dunlin's program; by default the one beside this program
+    #[arg(long, default_value_t = beside_this_program())]
+    binary: String,
     /// Sequences at a time; operations spend much of their time waiting
     #[arg(long, default_value_t = 6)]
     jobs: usize,
@@ -46,14 +54,27 @@ struct Args {
     lab: Option<daemons::Lab>,
 }
 
+fn beside_this_program() -> String {
+    let this = std::env::current_exe().expect("the program has a path");
+    this.with_file_name("dunlin").display().to_string()
+}
+
 fn main() -> ExitCode {
     // The operations read projects in a child process of the running program.
     if std::env::args().nth(1).as_deref() == Some(planner::SUBCOMMAND) {
         return planner::main();
     }
-    let args = Args::parse();
+    let mut args = Args::parse();
+    // Commands run in other folders.
+    let binary = std::path::absolute(&args.binary).expect("the path is not empty");
+    args.binary = binary.display().to_string();
+    if let Some(lab) = &mut args.lab {
+        lab.binary.clone_from(&args.binary);
+    }
     let next = AtomicU64::new(args.seed);
-    let jobs = if args.lab.is_some() { 1 } else { args.jobs };
+    // The other sequences drain the nodes, and cut them off.
+    let needs_whole_lab = args.lab.is_some() && !args.releases;
+    let jobs = if needs_whole_lab { 1 } else { args.jobs };
     let mut found: Vec<_> = std::thread::scope(|scope| {
         let spawn = |_| {
             std::thread::Builder::new()
@@ -77,8 +98,9 @@ fn main() -> ExitCode {
     }
     for ((rule, step), all) in kinds {
         let (seed, violation, story) = all[0];
+        let flag = if args.releases { " --releases" } else { "" };
         println!(
-            "\n\"{rule}\" fails {} times at {step}. The shortest is --seed {seed}:",
+            "\n\"{rule}\" fails {} times at {step}. The shortest is --seed {seed}{flag}:",
             all.len()
         );
         story
@@ -104,22 +126,30 @@ fn work(args: &Args, next: &AtomicU64) -> Vec<(u64, Violation, Vec<String>)> {
             // The tasks of a cluster end with its runtime.
             let result = blocking::runtime().block_on(async {
                 match &args.lab {
-                    Some(lab) => user::run(lab, seed, (args.steps, args.ending), &mut story).await,
+                    Some(lab) => run(lab, args, seed, &mut story).await,
                     None => {
-                        user::run(
-                            &memory::Memory::start(seed, folder.path(), Rc::clone(&unused)).await,
-                            seed,
-                            (args.steps, args.ending),
-                            &mut story,
-                        )
-                        .await
+                        let unused = Rc::clone(&unused);
+                        let cluster = memory::Memory::start(seed, folder.path(), unused).await;
+                        run(&cluster, args, seed, &mut story).await
                     }
                 }
             });
             if result.is_ok() && (args.count == 1 || args.lab.is_some()) {
                 println!("{}", story.join("\n"));
             }
-            Some((seed, result.err()?, story))
+            let violation = result.err()?;
+            // A long run may be ended before its summary.
+            let Violation { rule, step, .. } = &violation;
+            eprintln!("seed {seed}: \"{rule}\" fails at {step}");
+            Some((seed, violation, story))
         });
     failed.collect()
+}
+
+async fn run(cluster: &impl Cluster, args: &Args, seed: u64, story: &mut Vec<String>) -> Verdict {
+    if args.releases || (args.ending.is_none() && releases::has_seed(seed)) {
+        releases::run(cluster, &args.binary, seed, args.steps, story).await
+    } else {
+        user::run(cluster, seed, (args.steps, args.ending), story).await
+    }
 }

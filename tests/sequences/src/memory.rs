@@ -25,6 +25,7 @@ use dunlin_services::{Services, items, projects, tags};
 use dunlin_state::model::ImageRef;
 use futures::{StreamExt as _, stream};
 use serde_json::{Value, json};
+use tokio::process::Command;
 use tokio_util::io::StreamReader;
 use tokio_util::sync::CancellationToken;
 
@@ -32,7 +33,7 @@ use self::node::Daemon;
 pub(crate) use self::node::Unused;
 pub(crate) use self::world::MOMENTS;
 use self::world::World;
-use crate::cluster::{Cluster, LEAF, NODES, Replica, Said, text_of, typed};
+use crate::cluster::{Cluster, Ended, LEAF, NODES, Replica, Said, output, text_of, typed};
 use crate::file::File;
 use crate::{fronts, stack};
 
@@ -155,6 +156,9 @@ impl Memory {
         loop {
             match tokio::time::timeout(TICK, &mut work).await {
                 Ok(done) => return done,
+                Err(_waits) if self.world.lock().awaits_rollback() => {
+                    self.world.lock().advance(TICK.as_millis() as u64)
+                }
                 Err(_waits) => self.world.lock().advance(100),
             }
         }
@@ -224,6 +228,15 @@ impl Cluster for Memory {
             Box::new(far),
         ));
         Box::new(near)
+    }
+
+    async fn command(&self, command: &mut Command) -> Ended {
+        let socket = self.services().info.api.clone();
+        if !socket.exists() {
+            self.daemon().serve_api(&socket);
+        }
+        command.env("DUNLIN_HOST", format!("unix://{}", socket.display()));
+        self.ticking(output(command)).await
     }
 
     async fn deploy(&self, file: &File, accept: &[&str]) -> Said {
@@ -322,7 +335,9 @@ impl Cluster for Memory {
     async fn wait(&self) {
         for _ in 0..5 {
             self.world.lock().advance(200);
-            if self.world.lock().is_busy() {
+            if self.world.lock().awaits_rollback() {
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            } else if self.world.lock().is_busy() {
                 tokio::time::sleep(2 * TICK).await;
             }
         }

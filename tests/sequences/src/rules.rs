@@ -258,8 +258,10 @@ impl Outcome<'_> {
             && !after.has_backup()
             && after.databases().any(|known| known.running);
         require(
-            "backups do not end silently",
-            !ends || notes.contains("backups") || matches!(step, Step::Service(Act::Remove, _)),
+            "backups end only with consent",
+            !ends
+                || self.accepted.contains(&"fewer-copies")
+                || matches!(step, Step::Service(Act::Remove, _)),
             notes,
         )?;
         match step {

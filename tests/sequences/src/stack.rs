@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Said, http, items, text};
+use crate::cluster::{Cluster, Connection, Said, http, items, text};
 use crate::file::File;
 use crate::fronts::look;
 use crate::rules::Seen;
@@ -25,15 +25,8 @@ async fn parts(cluster: &impl Cluster, kind: &str, stack: &str) -> Said<Vec<Valu
     Ok(items(&get(cluster, &format!("/{kind}?filters={filters}")).await?).to_vec())
 }
 
-async fn delete(cluster: &impl Cluster, kind: &str, part: &Value) -> Said<Value> {
-    let id = text(part.get("ID").unwrap_or(&part["Id"]));
-    http(
-        cluster.docker().await,
-        "DELETE",
-        &format!("/{kind}/{id}"),
-        "",
-    )
-    .await
+fn path_of(kind: &str, part: &Value) -> String {
+    format!("/{kind}/{}", text(part.get("ID").unwrap_or(&part["Id"])))
 }
 
 /// Edits the specification of the object at `path`. `query` follows the version.
@@ -69,8 +62,10 @@ pub(crate) async fn remove(cluster: &impl Cluster, stack: &str) -> Said {
                 .map(|part| (kind, part)),
         );
     }
+    // Like the client, on one connection: that makes them one removal.
+    let mut connection = Connection::open(cluster.docker().await).await?;
     for (kind, part) in all {
-        delete(cluster, kind, &part).await?;
+        connection.send("DELETE", &path_of(kind, &part), "").await?;
     }
     Ok(String::new())
 }
@@ -87,7 +82,13 @@ pub(crate) async fn deploy(cluster: &impl Cluster, file: &File, prune: bool) -> 
                 .iter()
                 .all(|spec| spec["Name"] != known["Spec"]["Name"])
         {
-            delete(cluster, "services", &known).await?;
+            http(
+                cluster.docker().await,
+                "DELETE",
+                &path_of("services", &known),
+                "",
+            )
+            .await?;
         }
     }
     let network = file.prefixed("default");

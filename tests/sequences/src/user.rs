@@ -26,6 +26,11 @@ const PATIENCE: usize = 120;
 /// With a node away it may never come to rest, so the sequence goes on after these seconds.
 const WITHOUT_A_NODE: usize = 8;
 
+/// The risks that the user accepts in half of the steps.
+const DOUBTED: [&str; 2] = ["other-data", "open-route"];
+/// The risks that the user always accepts.
+const MEANT: [&str; 2] = ["fewer-copies", "closed-route"];
+
 struct User<'a, C> {
     cluster: &'a C,
     rng: ChaCha8Rng,
@@ -123,6 +128,12 @@ pub(crate) async fn run(
         step: violation.step + origin.unwrap_or_default(),
         ..violation
     })
+}
+
+/// Those of the risks that a refusal names.
+fn named_in(said: &Said, risks: &[&'static str]) -> Vec<&'static str> {
+    let is_named = |risk: &&str| said.as_ref().is_err_and(|error| error.contains(risk));
+    risks.iter().copied().filter(is_named).collect()
 }
 
 /// Takes no random number, so that the seeds that have found a fault keep their sequences.
@@ -248,11 +259,7 @@ impl<C: Cluster> User<'_, C> {
             self.try_restart(name).await.map_err(named)?;
         }
         let mut said = self.attempt(step, &[]).await.map_err(named)?;
-        let accept = Vec::from_iter(
-            ["other-data", "open-route"]
-                .into_iter()
-                .filter(|risk| said.as_ref().is_err_and(|error| error.contains(risk))),
-        );
+        let accept = named_in(&said, &DOUBTED);
         if accepts && !accept.is_empty() {
             said = self.attempt(step, &accept).await.map_err(named)?;
         }
@@ -284,7 +291,15 @@ impl<C: Cluster> User<'_, C> {
 
     async fn attempt(&mut self, step: Step, accepted: &[&str]) -> Result<Said, Violation> {
         let said = Box::pin(self.perform(step, accepted)).await;
-        self.judge(step, accepted, said).await
+        let said = self.judge(step, accepted, said).await?;
+        let meant = named_in(&said, &MEANT);
+        let is_doubted = !named_in(&said, &DOUBTED).is_empty() && accepted.is_empty();
+        if meant.is_empty() || is_doubted {
+            return Ok(said);
+        }
+        let accepted = [accepted, &meant].concat();
+        let said = Box::pin(self.perform(step, &accepted)).await;
+        self.judge(step, &accepted, said).await
     }
 
     async fn judge(
@@ -302,12 +317,7 @@ impl<C: Cluster> User<'_, C> {
         ));
         let after = self.rest().await;
         let before = std::mem::replace(&mut self.seen, after);
-        // Another folder of a host gets only a warning, since the user may have moved the files there.
-        let has_other_folder = self.file.place != Place::Volume
-            && said
-                .as_ref()
-                .is_ok_and(|notes| notes.contains("stays behind"));
-        if accepted.contains(&"other-data") || has_other_folder {
+        if accepted.contains(&"other-data") {
             (self.rows, self.has_left_data) = (None, true);
         }
         if let Step::Service(Act::Push(content), _) = step {

@@ -145,6 +145,7 @@ impl Host {
                 .cloned()
                 .unwrap_or_default(),
             image: spec.image.clone(),
+            variables: spec.environment.clone(),
             data: self.mounted(workload, "/data"),
             shared: self.mounted(workload, "/shared"),
         };

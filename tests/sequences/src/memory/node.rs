@@ -14,17 +14,21 @@ use dunlin_base::streams::{IncomingStream, StreamRequest, Streams, admit};
 use dunlin_base::{Context, host};
 use dunlin_core::engine::Engine;
 use dunlin_core::io::{Effect, NodeConfig, Recovered};
-use dunlin_data::{adoption, backup, moves, standby, volume};
+use dunlin_data::{adoption, backup, moves, project, standby, volume};
 use dunlin_docker::Docker;
 use dunlin_gossip::membership::{MemberId, Profile};
 use dunlin_gossip::net::{Net, NetConfig, NodeSeed};
 use dunlin_ingress::Traffic;
 use dunlin_ingress::carriers::Carriers;
+use dunlin_ingress::http_proxy::{Certificates, Setup};
 use dunlin_lb::proxy::node_link::{NodeLink, NodeLinkConfig};
 use dunlin_members::{HostOptions, Members, upgrade};
 use dunlin_monitor::Monitor;
 use dunlin_runtime::{Runtimes, RuntimesConfig, SecretVault};
+use dunlin_server::Subjects;
+use dunlin_server::listener::ApiServer;
 use dunlin_services::Services;
+use dunlin_services::projects::automatic;
 use dunlin_state::Now;
 use dunlin_state::desired::{Command, Rules, TrustCommand};
 use dunlin_state::model::{Facts, LEAF_LABEL, NodeId, RuntimeKind};
@@ -58,6 +62,7 @@ pub(super) struct Daemon {
     pub(super) docker: Docker,
     pub(super) members: Members,
     pub(super) life: CancellationToken,
+    monitor: Monitor,
 }
 
 fn certify(cluster: u8, key: &SecretKey) -> Founding {
@@ -304,6 +309,8 @@ pub(super) async fn start(
     world.lock().put(index, host, first);
     let data = Arc::clone(&daemon.services.data);
     daemon.spawn(async move { data.run(moves, CancellationToken::new()).await });
+    let services = daemon.services.clone();
+    daemon.spawn(async move { automatic::roll_back(&services).await });
     tokio::spawn(
         daemon
             .clone()
@@ -330,15 +337,38 @@ impl Daemon {
         Self {
             docker: Docker::new(services.clone(), monitor.clone()),
             members: Members::new(
-                monitor,
+                monitor.clone(),
                 carriers,
                 CancellationToken::new(),
                 CancellationToken::new(),
                 host,
             ),
             services,
+            monitor,
             life: CancellationToken::new(),
         }
+    }
+
+    /// Answers the real command line at this socket.
+    pub(super) fn serve_api(&self, socket: &Path) {
+        let certificates = Certificates::open(Setup {
+            own: SecretKey::from_seed([103; 32]),
+            dir: self.services.info.data_dir.clone(),
+            cluster: "model".to_owned(),
+            acme: None,
+            acme_dns: None,
+            vault: Arc::clone(&self.services.vault),
+            routes: self.monitor.traffic.routes.clone(),
+        });
+        let subjects = Subjects {
+            services: self.services.clone(),
+            members: self.members.clone(),
+            docker: self.docker.clone(),
+            monitor: self.monitor.clone(),
+            certificates: certificates.expect("a certificate is made"),
+        };
+        let server = ApiServer::bind(socket, None).expect("the socket is free");
+        self.spawn(server.serve(Arc::new(subjects), CancellationToken::new()));
     }
 
     pub(super) fn spawn(&self, work: impl Future<Output: Send> + Send + 'static) {
@@ -410,6 +440,19 @@ async fn serve(
         }
         StreamRequest::Pause { volumes, work } => {
             dunlin_data::join_pause(data, stream, from, &volumes, work).await
+        }
+        StreamRequest::ProjectData {
+            namespace,
+            parts,
+            act,
+        } => {
+            let order = project::Order {
+                from,
+                namespace,
+                parts,
+                act,
+            };
+            Box::pin(project::serve(data, stream, order)).await
         }
         StreamRequest::Docker => dunlin_docker::links::serve(docker, from, stream, stop),
         _ => {}

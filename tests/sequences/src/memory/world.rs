@@ -222,6 +222,13 @@ impl State {
             )
     }
 
+    /// Whether a daemon is about to write an automatic rollback. It looks for those in real time, and its engine does not
+    /// wait long for that.
+    pub(super) fn awaits_rollback(&self) -> bool {
+        let mut living = self.nodes.iter().filter(|node| !node.life.is_cancelled());
+        living.any(|node| !node.engine.due_rollbacks().is_empty())
+    }
+
     pub(super) fn request(&mut self, at: usize, request: Request) {
         let is_write = matches!(
             request,

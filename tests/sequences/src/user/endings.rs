@@ -20,7 +20,7 @@ use crate::steps::{Edit, Front, Step, pick};
 const WHOLE: &str = "an interrupted command takes full effect or none";
 
 /// A user who has got no answer must expect what these notes say.
-const UNSEEN_NOTES: &str = "backups, stays stopped";
+const UNSEEN_NOTES: &str = "stays stopped";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Ending {
