@@ -24,6 +24,17 @@ fn each_rollback_undoes_one_deploy_with_its_orphans() {
 }
 
 #[test]
+fn the_same_files_from_another_checkout_are_no_deploy_of_their_own() {
+    let mut shop = Shop::new();
+    for version in ["1", "2", "2"] {
+        shop.folder = tempfile::tempdir().expect("a folder");
+        deploy_both(&shop, "web", version);
+    }
+    shop.run("rollback shop").expect(0, &[]);
+    assert_eq!(shop.versions(&["web", "worker"]), "1 1");
+}
+
+#[test]
 fn a_name_that_a_project_shares_with_a_service_means_the_service() {
     let shop = Shop::new();
     deploy_both(&shop, "shop", "1");

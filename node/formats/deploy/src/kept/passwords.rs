@@ -87,7 +87,9 @@ fn rewritten(line: &str, rotation: &Rotation) -> Option<String> {
     let rest = &line[name.len()..];
     let value = rest[1..].trim().trim_matches(['"', '\'']);
     // Other characters would need the quoting rules of the file's format.
-    let is_plain = present.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    let is_plain = present
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
     (value == earlier && is_plain).then(|| format!("{name}{}", rest.replacen(earlier, present, 1)))
 }
 

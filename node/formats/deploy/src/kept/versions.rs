@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::path::Path;
 
 use dunlin_api::{DeployRequest, ProjectVersion, Snapshot};
 use dunlin_state::desired::revision_of;
@@ -13,7 +14,7 @@ use dunlin_state::model::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Kept, KeptSecret};
+use super::{File, Kept, KeptSecret};
 
 const MAX_VERSIONS: usize = 6;
 
@@ -65,6 +66,9 @@ pub(super) struct Version {
     /// When its files were first deployed, if a rollback has restored them since.
     #[serde(skip_serializing_if = "Option::is_none")]
     first_at: Option<u64>,
+    /// When a deploy of the same files, such as one from another checkout, first wrote the version again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    repeated_at: Option<u64>,
     author: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_undone: bool,
@@ -105,6 +109,41 @@ impl Kept {
     /// Whether a service had this [`mark`] with these files.
     pub fn had(&self, service: &ServiceKey, mark: &String) -> bool {
         self.version.has((service, mark))
+    }
+
+    fn relative<'a>(&self, path: &'a Path) -> &'a Path {
+        path.strip_prefix(self.folder()).unwrap_or(path)
+    }
+
+    /// Whether both have the same files, wherever their checkouts are.
+    fn has_files_of(&self, other: &Self) -> bool {
+        fn lists(kept: &Kept) -> [Vec<&Path>; 2] {
+            [&kept.compose, &kept.env_files]
+                .map(|list| list.iter().map(|path| kept.relative(path)).collect())
+        }
+        fn files(kept: &Kept) -> BTreeMap<&Path, &File> {
+            let files = kept.files.iter();
+            files
+                .map(|(path, file)| (kept.relative(path), file))
+                .collect()
+        }
+        lists(self) == lists(other) && files(self) == files(other)
+    }
+
+    /// Takes over what a deploy of the same files has changed. That deploy is no version of its own.
+    fn repeat(&mut self, mut new: Self, at: u64) {
+        let before = self.clone();
+        self.version.secrets = std::mem::take(&mut new.version.secrets);
+        if self.folder() == new.folder() {
+            self.additions = new.additions;
+            self.record = new.record;
+        } else {
+            new.version = std::mem::take(&mut self.version);
+            *self = new;
+        }
+        if *self != before {
+            self.version.repeated_at.get_or_insert(at);
+        }
     }
 }
 
@@ -208,6 +247,11 @@ impl Versions {
         Some(version.first_at.unwrap_or(version.at))
     }
 
+    /// A time after the deploy of the newest version, if a later deploy has written the same files again.
+    pub fn repeated_at(&self) -> Option<u64> {
+        self.get(0)?.version.repeated_at
+    }
+
     /// If a rollback has restored the newest version: the time from the deploys that it has undone until then.
     pub fn undone_span(&self) -> Option<RangeInclusive<u64>> {
         let newest = &self.get(0)?.version;
@@ -270,8 +314,7 @@ impl Versions {
             .unwrap_or_default();
         new.version.removes.retain(|key| !stay.contains(key));
         let is_same = |old: &Kept| {
-            (&old.files, &old.compose, &old.env_files) == (&new.files, &new.compose, &new.env_files)
-                && new.version.marks.iter().all(|mark| old.version.has(mark))
+            old.has_files_of(&new) && new.version.marks.iter().all(|mark| old.version.has(mark))
         };
         if restored.is_some() || !self.0.first().is_some_and(is_same) {
             let mut before = new.version.marks.clone();
@@ -304,9 +347,7 @@ impl Versions {
             (new.version.at, new.version.author) = (at, author);
             self.0.insert(0, new);
         } else if let Some(newest) = self.0.first_mut() {
-            newest.version.secrets = new.version.secrets;
-            newest.additions = new.additions;
-            newest.record = new.record;
+            newest.repeat(new, at);
         }
         self.make_room();
         let (newest, earlier) = self.0.split_first()?;

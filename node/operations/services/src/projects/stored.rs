@@ -95,9 +95,10 @@ impl Stored {
         }
     }
 
-    /// When the files were last written.
+    /// Changes of services after this time are no part of the newest version's deploy.
     pub(super) fn written_at(&self) -> Option<u64> {
-        Some(self.secret.as_ref()?.item.updated)
+        let last = self.secret.as_ref()?.item.updated;
+        Some(self.versions.repeated_at().unwrap_or(last))
     }
 
     /// Whether its files are manifests.

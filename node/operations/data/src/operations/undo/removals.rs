@@ -146,7 +146,12 @@ pub fn with(cluster: &impl Before, removed: &[RemovedService], one: &RemovedServ
     let parts = parts(removed, &project);
     let services = match &one.removal {
         Some(record) => parts
-            .filter(|other| other.removal.as_ref().is_some_and(|its| its.id == record.id))
+            .filter(|other| {
+                other
+                    .removal
+                    .as_ref()
+                    .is_some_and(|its| its.id == record.id)
+            })
             .cloned()
             .collect(),
         None => migration::last_series(cluster, parts.collect()),
