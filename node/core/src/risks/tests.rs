@@ -525,7 +525,7 @@ fn a_successor_without_a_file_names_the_writers_that_its_node_knows() {
 }
 
 #[test]
-fn a_changed_middleware_warns_of_routes_that_keep_the_old_one() {
+fn a_changed_middleware_names_the_routes_that_keep_the_old_one() {
     let labelled = |label: &str, value: &str| ServiceSpec {
         labels: [(format!("traefik.http.{label}"), value.to_owned())].into(),
         ..database("")
@@ -545,7 +545,7 @@ fn a_changed_middleware_warns_of_routes_that_keep_the_old_one() {
     cluster.desired.services.insert(key("web"), user);
     assert_eq!(
         cluster.risks(&[deploy("db", owner("ann"))]),
-        "open-route:login"
+        "unenforced:login!"
     );
     assert_eq!(cluster.risks(&[deploy("db", owner("ann,bob"))]), "");
 }

@@ -138,6 +138,7 @@ fn env_file(
     let mut inner = Report::new(&source);
     inner.guard = report.guard;
     read_env_file(&mut inner, &text, wanted.raw, known, into);
+    report.marked.append(&mut inner.marked);
     match inner.finish() {
         Ok(warnings) => warnings.into_iter().for_each(|w| report.push_warning(w)),
         Err(errors) => errors.into_iter().for_each(|e| report.push(e)),
