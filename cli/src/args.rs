@@ -264,9 +264,9 @@ pub enum Command {
     Rollout(rollout::RolloutArgs),
     /// Undo the last deploy, removal or restore of a project, service or volume
     #[command(after_help = "Examples:
-  dunlin rollback shop          Undo the last operation on this project
-  dunlin rollback shop --data   The same, also if that replaces its data
-  dunlin rollback shop/web      Undo the last update of one service")]
+  dunlin rollback shop --dry-run   Say what would return
+  dunlin rollback web              Undo the last update of one service
+  dunlin rollback shop             Undo the last operation on the project")]
     Rollback(crate::commands::rollback::RollbackArgs),
     /// Show where this node's proxies and DNS send traffic, and which replicas they skip and why
     Routes(routes::RoutesArgs),

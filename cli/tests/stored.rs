@@ -199,7 +199,9 @@ async fn a_typed_project_is_edited_and_rolled_back_as_a_whole() {
     };
     assert!(is_password("next-password").await);
 
-    node.ask(&["project", "rollback", "-d", "mon"])
+    let back = ["project", "rollback", "-d", "mon"];
+    node.ask(&back).expect(6, &["--keep-passwords"]);
+    node.ask(&[&back[..], &["--accept", "changed-password"]].concat())
         .expect(0, &[]);
     node.ask(&["project", "ls"]).expect(0, &["  mon, other"]);
     node.ask(&["inspect", "mon/mon"]).expect(0, &["calm"]);
