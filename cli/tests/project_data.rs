@@ -286,6 +286,19 @@ services:
 }
 
 #[test]
+fn a_restore_as_another_project_leads_to_the_copy() {
+    let cluster = Cluster::of(1);
+    cluster.deploy("prod", 0, 0);
+    cluster.deploy("staging", 0, 0);
+    let target = cluster.at("target");
+    let add = format!("backup target add disk {}", target.display());
+    cluster.ask(&add).expect(0, &[]);
+    cluster.ask("backup run prod").expect(0, &[]);
+    let said = cluster.ask("backup restore prod --as staging");
+    said.expect(2, &["dunlin volume copy prod staging"]);
+}
+
+#[test]
 fn a_copy_goes_on_without_its_client() {
     let cluster = Cluster::of(1);
     cluster.deploy("prod", 0, 0);

@@ -49,6 +49,7 @@ pub struct Data {
     counter: progress::Counter,
     moves: Moves,
     transfers: Arc<standby::Transfers>,
+    inboxes: Arc<project::Inboxes>,
     /// Held while directories of volumes are exchanged, or kept data is deleted.
     switching: Arc<Mutex<()>>,
 }
@@ -71,6 +72,7 @@ impl Data {
             counter: progress::Counter::of(&volumes),
             moves: Moves::default(),
             transfers: Arc::default(),
+            inboxes: Arc::default(),
             switching: Arc::default(),
             volumes,
             context,

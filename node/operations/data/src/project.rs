@@ -3,6 +3,7 @@
 //! The node that the client asks leads. It has a stream to each node with data, and passes on one archive with a directory
 //! for each volume. An export sends that archive to the client, an import gets it from there, and a copy joins both halves.
 
+mod inbox;
 mod reading;
 mod receiver;
 mod sender;
@@ -18,6 +19,8 @@ use dunlin_storage::archive::{PIECE, project};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWrite;
 
+use self::inbox::CopyKey;
+pub(crate) use self::inbox::Inboxes;
 pub use self::reading::{Read, Reading};
 pub use self::staging::{Staging, Target, put_back};
 use crate::Data;
@@ -58,12 +61,19 @@ pub async fn serve(server: &Data, stream: Stream, order: Order) {
         let text = "a volume is of another namespace, or has an invalid name in the archive";
         return leader.end(server, &Err(failed(text))).await;
     }
+    let key = |number| CopyKey {
+        leader: order.from,
+        number,
+    };
     match order.act {
-        ProjectAct::Send { is_shared } => {
-            sender::serve(server, leader, &order.parts, is_shared).await
+        ProjectAct::Send { is_shared, copy } => {
+            let inbox = copy.and_then(|number| server.inboxes.find(key(number)));
+            sender::serve(server, leader, &order.parts, is_shared, inbox).await;
         }
-        ProjectAct::Receive => {
-            let done = receiver::serve(server, &mut leader, &order.parts).await;
+        ProjectAct::Receive { copy } => {
+            let wanted = order.parts.iter().map(|part| part.directory.clone());
+            let inbox = server.inboxes.open(key(copy), wanted.collect());
+            let done = receiver::serve(server, &mut leader, &order.parts, inbox).await;
             leader.end(server, &done).await;
         }
     }
@@ -117,7 +127,7 @@ async fn write(
     for text in found.left_out {
         frames::note(to, text).await.map_err(broken)?;
     }
-    let mut reading = patiently(to, Reading::open(context, caller, &found.parts)).await?;
+    let mut reading = patiently(to, Reading::open(context, caller, &found.parts, None)).await?;
     let manifest = Manifest {
         project: project.clone(),
         at: reading.at,

@@ -148,8 +148,13 @@ pub enum ProjectAct {
     Send {
         /// Whether other nodes pause their replicas at the same moment.
         is_shared: bool,
+        /// The number of the copy; `None` for an export.
+        copy: Option<u64>,
     },
-    Receive,
+    Receive {
+        /// The leader's number for this copy or import.
+        copy: u64,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -356,7 +361,7 @@ impl StreamRequest {
             },
             Self::ProjectData { namespace, act, .. } => match act {
                 ProjectAct::Send { .. } => Remotely(WriteIn, namespace),
-                ProjectAct::Receive => Always(WriteIn, namespace),
+                ProjectAct::Receive { .. } => Always(WriteIn, namespace),
             },
             Self::Move { volume, .. } => Always(WriteIn, volume.namespace()),
             Self::Backup(request) => match request {
@@ -414,7 +419,7 @@ impl StreamRequest {
                 .collect(),
             Self::ProjectData {
                 parts,
-                act: ProjectAct::Receive,
+                act: ProjectAct::Receive { .. },
                 ..
             } => parts.iter().map(|part| &part.volume).collect(),
             _ => Vec::new(),

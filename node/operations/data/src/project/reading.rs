@@ -67,8 +67,14 @@ impl Reading {
         holders(engine, parts).map(drop)
     }
 
-    /// Returns once every node has its volumes as they were at one moment.
-    pub async fn open(context: &Data, caller: &Caller, parts: &[Part]) -> Answer<Self> {
+    /// Returns once every node has its volumes as they were at one moment. A node sends no pieces of the volumes that it
+    /// also receives in the `copy` with this [number](super::Staging::number).
+    pub async fn open(
+        context: &Data,
+        caller: &Caller,
+        parts: &[Part],
+        copy: Option<u64>,
+    ) -> Answer<Self> {
         let namespace = parts.first().map_or("", |part| part.volume.namespace());
         let asked = parts.to_vec();
         let holders = context
@@ -81,7 +87,7 @@ impl Reading {
             let request = StreamRequest::ProjectData {
                 namespace: namespace.to_owned(),
                 parts: holder.parts.clone(),
-                act: ProjectAct::Send { is_shared },
+                act: ProjectAct::Send { is_shared, copy },
             };
             let opening = context.streams.open_for(caller, &holder.node, request);
             let stream = Box::pin(opening).await?;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::{fs, io};
 
 use dunlin_api::{ErrorBody, ExecFrame};
@@ -12,6 +13,7 @@ use dunlin_storage::{NewData, VolumeRoot};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
+use super::inbox::Inbox;
 use crate::Data;
 use crate::backup::Scratch;
 use crate::paths::checks;
@@ -32,12 +34,13 @@ pub(super) async fn serve(
     server: &Data,
     leader: &mut Peer,
     parts: &[ArchivePart],
+    inbox: Arc<Inbox>,
 ) -> Result<(), ErrorBody> {
     for part in parts {
         checks::replacement(server, &part.volume, NewData::Expected(0)).await?;
     }
     leader.send(&()).await?;
-    let staged = stage(server, leader, parts).await?;
+    let staged = stage(server, leader, parts, inbox).await?;
     for (part, data) in parts.iter().zip(&staged) {
         checks::replacement(server, &part.volume, NewData::At(data.0.clone())).await?;
     }
@@ -59,12 +62,13 @@ async fn stage(
     server: &Data,
     leader: &mut Peer,
     parts: &[ArchivePart],
+    inbox: Arc<Inbox>,
 ) -> Result<Vec<Scratch>, ErrorBody> {
     let (sender, archive) = pieces();
     let root = server.volumes.root().to_owned();
     let parts = parts.to_vec();
     let unpacking = blocking("nothing was changed", move || {
-        unpack(PieceReader::new(archive), &root, &parts)
+        unpack(PieceReader::new(archive), &root, &parts, &inbox)
     });
     let node = leader.node.node;
     let taking = async {
@@ -93,13 +97,22 @@ async fn take(leader: &mut Peer, to: &mpsc::Sender<Piece>) {
 }
 
 /// Gives each part a scratch directory of its own.
-fn unpack(archive: PieceReader, root: &Path, parts: &[ArchivePart]) -> io::Result<Vec<Scratch>> {
+fn unpack(
+    archive: PieceReader,
+    root: &Path,
+    parts: &[ArchivePart],
+    inbox: &Inbox,
+) -> io::Result<Vec<Scratch>> {
     let all = Scratch(scratch(root)?);
     let names: Vec<&str> = parts.iter().map(|part| &*part.directory).collect();
     unpack_selected(archive, &all.0, &names).map_err(io::Error::other)?;
     let mut staged = Vec::new();
     for part in parts {
-        let unpacked = all.0.join(&part.directory);
+        let snapshot = inbox.take(&part.directory);
+        let unpacked = match &snapshot {
+            Some(snapshot) => snapshot.directory().to_owned(),
+            None => all.0.join(&part.directory),
+        };
         // A link in a volume's place would give it any path of this host.
         if !unpacked
             .symlink_metadata()

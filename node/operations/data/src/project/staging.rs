@@ -1,9 +1,11 @@
 //! Leads the nodes that get new data of a project. None exchanges its volumes before all have their data on disk.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use dunlin_api::ExecFrame;
+use dunlin_base::clock::wall_millis;
 use dunlin_base::nodes::place;
 use dunlin_base::streams::{
     ArchivePart, BackupRequest, Destination, ProjectAct, StreamRequest, VolumeAct, frames,
@@ -46,6 +48,8 @@ impl Target {
 }
 
 pub struct Staging {
+    /// Tells this copy from the others that this node leads.
+    pub number: u64,
     context: Data,
     targets: Vec<Target>,
     peers: BTreeMap<NodeId, Peer>,
@@ -58,6 +62,9 @@ async fn locate(context: &Data, node: NodeId) -> Answer<Destination> {
 
 impl Staging {
     pub async fn open(context: &Data, caller: &Caller, targets: &[Target]) -> Answer<Self> {
+        static EARLIER: AtomicU64 = AtomicU64::new(0);
+        // The time keeps it apart from the copies of an earlier daemon.
+        let number = (wall_millis() << 16) + EARLIER.fetch_add(1, Ordering::Relaxed);
         let mut peers = BTreeMap::new();
         for first in targets {
             if peers.contains_key(&first.node) {
@@ -71,7 +78,7 @@ impl Staging {
             let request = StreamRequest::ProjectData {
                 namespace: first.volume().namespace().to_owned(),
                 parts: parts.collect(),
-                act: ProjectAct::Receive,
+                act: ProjectAct::Receive { copy: number },
             };
             let to = locate(context, first.node).await?;
             let stream = Box::pin(context.streams.open_for(caller, &to, request)).await?;
@@ -80,6 +87,7 @@ impl Staging {
             peers.insert(first.node, peer);
         }
         Ok(Self {
+            number,
             context: context.clone(),
             targets: targets.to_vec(),
             peers,

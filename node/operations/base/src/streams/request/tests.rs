@@ -54,7 +54,7 @@ fn requests() -> Vec<(Value, &'static str, &'static str)> {
         (json!("docker"), "node", "node"),
         (json!({"pause": {"volumes": [volume], "work": {"refresh": node}}}), "node", "node"),
         (json!({"project_data": {"namespace": "shop", "parts": [], "act": {"send": {"is_shared": false}}}}), writer, "node"),
-        (json!({"project_data": {"namespace": "shop", "parts": [], "act": "receive"}}), writer, writer),
+        (json!({"project_data": {"namespace": "shop", "parts": [], "act": {"receive": {"copy": 1}}}}), writer, writer),
         (json!({"git_log": [{"namespace": "shop", "name": "shop"}, 0]}), writer, "node"),
         (json!({"paths": {"namespace": "shop"}}), writer, "node"),
         (json!({"engine_volumes": ["data"]}), "node", "node"),

@@ -194,7 +194,8 @@ impl DataCopy {
         } else {
             let parts = self.targets.iter().map(|one| one.pair.from.clone());
             let parts: Vec<_> = parts.collect();
-            let mut reading = Reading::open(&context.data, caller, &parts).await?;
+            let mut reading =
+                Reading::open(&context.data, caller, &parts, Some(staging.number)).await?;
             self.live.at = reading.at;
             while let Some(read) = reading.next().await? {
                 match (read, &self.live.client) {
