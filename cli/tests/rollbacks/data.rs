@@ -63,6 +63,33 @@ fn a_later_deploy_is_undone_before_the_restore() {
 }
 
 #[test]
+fn a_rollback_with_data_brings_back_the_version_with_its_rows_and_password() {
+    let shop = Shop::new();
+    let target = shop.folder.path().join("target");
+    shop.run(&format!("backup target add t {}", target.display()))
+        .expect(0, &[]);
+    for version in ["first", "second", "third"] {
+        let mut db = database("data");
+        db["environment"]["DB_PASSWORD"] = json!(version);
+        let file = json!({
+            "x-dunlin": {"backup_before_update": true},
+            "services": {"db": db},
+            "volumes": {"data": {}},
+        });
+        shop.deploy_file(&file, "--accept changed-password")
+            .expect(0, &[]);
+        shop.fill("data", version);
+    }
+    shop.run("rollback shop --data")
+        .expect(0, &["Undoing the deploy", "gives up the writes"]);
+    let password = shop.variable("db", "DB_PASSWORD");
+    assert_eq!([password, shop.rows("data")], ["second"; 2]);
+    // Its restore is no operation of its own.
+    shop.run("rollback shop --dry-run")
+        .expect(0, &["Undoing the deploy"]);
+}
+
+#[test]
 fn the_next_daemon_finishes_an_interrupted_rollback() {
     let signals = tempfile::tempdir().expect("a folder");
     let path = |name| signals.path().join(name);

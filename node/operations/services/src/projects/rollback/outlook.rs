@@ -55,7 +55,6 @@ impl Deploys {
         let Some(written) = stored.written_at() else {
             return Self::default();
         };
-        let differing = stored.history().differing;
         let mut deploys = Self {
             at: stored.versions.deployed_at(0),
             undone: stored.versions.undone_span(),
@@ -78,7 +77,7 @@ impl Deploys {
             let previous = update.previous.as_ref().filter(|_| !update.is_rollback);
             // A newer image of the same tag makes no new version of the files.
             let is_new = previous.is_some_and(|previous| {
-                differing.contains(key)
+                stored.versions.with(key, &service.spec).is_none()
                     || previous.spec.image != service.spec.image
                         && mark(&previous.spec) == mark(&service.spec)
             });

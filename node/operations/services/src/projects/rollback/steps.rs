@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use dunlin_api::{Backup, DeployReport, DeployedProject, DeployedService, ErrorCode, ProjectEdit};
-use dunlin_base::handle::Unanswered;
+use dunlin_base::handle::{Unanswered, risks};
 use dunlin_base::operations::{Absence, Entry, Procedure, Recorded, Resumed};
 use dunlin_base::{Answer, Caller, Failure};
 use dunlin_core::data::backups::{RollbackRecord, RollbackState, open_rollback};
@@ -15,7 +15,7 @@ use dunlin_core::engine::Engine;
 use dunlin_data::operations::backups::{Lines, restore_first};
 use dunlin_deploy::Kept;
 use dunlin_state::desired::{Command, Desired};
-use dunlin_state::model::{ContentId, ProjectKey, UnfinishedOperation};
+use dunlin_state::model::{ContentId, ProjectKey, Risk, RiskKind, UnfinishedOperation};
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedMutexGuard;
 
@@ -320,10 +320,12 @@ impl Rollback {
         {
             return Err(Failure(question));
         }
-        let mut notes = context
-            .engine
-            .warnings(caller, self.completed(&commands))
-            .await?;
+        let all = self.completed(&commands);
+        let mut found = context.engine.assess(&caller.consent, all).await?;
+        // The user has chosen the earlier passwords, or the data that has them.
+        let is_other = |risk: &Risk| risk.kind != RiskKind::ChangedPassword;
+        found.accepted.retain(is_other);
+        let mut notes = risks::notes(&found)?;
         let mut folders = BTreeSet::new();
         for command in &commands {
             if let Command::Rollout { service, .. } = command {
