@@ -111,6 +111,11 @@ async fn every_namespace_in_a_body_is_checked() {
         (op::Teardown::PATH, json!({"secrets": [web]})),
         (op::Teardown::PATH, json!({"configs": [web]})),
         (op::Teardown::PATH, json!({"volumes": [data]})),
+        (op::RollBack::PATH, json!({"name": web})),
+        (
+            op::RollBack::PATH,
+            json!({"name": data, "subject": "volume"}),
+        ),
         (
             op::Update::PATH,
             json!({"services": [web], "change": "newest_image"}),
