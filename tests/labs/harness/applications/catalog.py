@@ -1,6 +1,6 @@
 """Stand-ins for official images, with their names, variables, volumes, ports, users and stop signals."""
 
-from harness.applications.images import PATH, Image
+from harness.applications.images import PATH, RECIPES, Image
 
 ENTRYPOINT = ["docker-entrypoint.sh"]
 
@@ -99,3 +99,18 @@ def gitea(version: str) -> Image:
         "ExposedPorts": {"22/tcp": {}, "3000/tcp": {}},
     }
     return Image(f"gitea/gitea:{version}", "gitea", GIT, conda=f"gitea={version}", config=config)
+
+
+def postgres(major: int) -> Image:
+    """Debian has only one major version. The recipe has a list of conda-forge's packages for each."""
+    packages = f"--file={RECIPES}/postgres-version/{major}"
+    return Image(f"postgres:{major}", "postgres-version", POSTGRES, conda=packages, config=POSTGRES.config)
+
+
+ORDERS = Image(
+    "example/shop:1",
+    "orders",
+    POSTGRES,
+    bare_packages="busybox",
+    config={"Cmd": ["busybox", "httpd", "-f", "-h", "/www"], "StopSignal": "SIGKILL"},
+)
