@@ -156,6 +156,9 @@ def test_own_build(engine: str) -> None:
     shop.deploys(laptop, "", "own")
     shop.deploys(a, "", "own")
 
+    shop.laptop.docker("pull", TAG)
+    shop.deploys(laptop, "", "2")
+
     shop.edit("colleague")
     shop.deploys(a, "--build", "colleague")
     shop.edit("not built")

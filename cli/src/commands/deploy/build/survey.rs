@@ -185,7 +185,12 @@ impl<'p> Survey<'p> {
         let times = other.map(|other| other.times).unwrap_or_default();
         let came = times.tagged.max(times.created.filter(|at| *at <= now));
         let age = came.map(|at| now.saturating_sub(at));
-        let is_later = age.zip(on_node.deployed_for_ms).is_some_and(|(a, b)| a < b);
+        let mut is_later = age.zip(on_node.deployed_for_ms).is_some_and(|(a, b)| a < b);
+        if !is_later && other.is_some() {
+            // Docker's classic store records no time for a pull. Only a pull gives a build's name to an older image.
+            let built = built_here_at(&deployed, on_node.deployed_for_ms, now).await;
+            is_later = built.is_some() && times.tagged < built;
+        }
         // If the node shares this machine's engine, it knows more.
         let is_the_nodes = other.zip(on_node.digest.as_ref());
         situation.is_newer_here = is_later
@@ -225,6 +230,23 @@ impl Named {
         }
         *self.is_pushed.insert(self.pushed.is_some())
     }
+}
+
+/// When this machine built the deployed image, unless a rollback has returned the service to it much later.
+async fn built_here_at(
+    deployed: &DeployedImage,
+    deployed_for_ms: Option<u64>,
+    now: u64,
+) -> Option<u64> {
+    /// The longest time from a build until the service has the image.
+    const SENDING_MS: u64 = 10 * 60_000;
+    if deployed.running != Running::Built {
+        return None;
+    }
+    let own = LocalImage::inspect(&deployed.image).await.ok()?;
+    let built = own.times.tagged?;
+    let is_its_deploy = now.saturating_sub(built) < deployed_for_ms?.saturating_add(SENDING_MS);
+    is_its_deploy.then_some(built)
 }
 
 /// What the command line and the file ask for.
