@@ -98,7 +98,7 @@ impl Office {
     fn values(&self, service: &str) -> String {
         let said = self.node.ask(&["--json", "inspect", service]);
         let shown: Value = serde_json::from_str(&said.text).expect("JSON");
-        let variables = shown["spec"]["environment"].clone();
+        let variables = shown[0]["spec"]["environment"].clone();
         let variables: BTreeMap<String, String> =
             serde_json::from_value(variables).expect("variables");
         variables.into_values().collect::<Vec<_>>().join(" ")
@@ -300,11 +300,13 @@ fn another_first_file_needs_consent_unless_it_is_renamed_or_has_other_services()
 fn the_list_outlasts_files_that_are_too_large_to_store() {
     let office = Office::new();
     office.check_out("one");
-    let noise = (0..12_000u32).map(|line| {
-        let hash = dunlin_state::model::ContentId::of(&line.to_le_bytes());
-        format!("# {hash}\n")
-    });
-    office.write("one/staging.yaml", &(noise.collect::<String>() + OVERRIDE));
+    for (name, text) in [("compose.yaml", BASE), ("staging.yaml", OVERRIDE)] {
+        let noise = (0..12_000).map(|line| {
+            let hash = dunlin_state::model::ContentId::of(format!("{name} {line}").as_bytes());
+            format!("# {hash}\n")
+        });
+        office.write(&format!("one/{name}"), &(noise.collect::<String>() + text));
+    }
     office.run("one", FIRST).expect(0, &[]);
     office
         .run("one", "project export staging exported")

@@ -524,3 +524,33 @@ fn a_token_that_was_made_on_a_removed_host_is_an_open_risk() {
         "{status}"
     );
 }
+
+#[test]
+fn a_confined_token_does_not_choose_the_files_that_an_admin_sends() {
+    let a = node("a", None);
+    let computer = |line: &str| {
+        let variables = vec![("DUNLIN_HOST", tcp(&a)), ("DUNLIN_TOKEN", admin(&a, line))];
+        let computer = Computer::new(variables);
+        for name in ["shop.env", "bank.env"] {
+            fs::write(computer.home.path().join(name), "A=1\n").expect("a file");
+        }
+        computer
+    };
+    let ann = computer("token create ann --role admin");
+    let ci = computer("token create ci --role operator:shop");
+    ann.says("deploy -d --env-file shop.env").expect(0, &[]);
+    // A deploy of the same list changes nothing about it.
+    for user in [&ci, &ann] {
+        user.says("deploy -d").expect(0, &["env file shop.env"]);
+    }
+
+    let both = "--env-file shop.env --env-file bank.env";
+    ci.says(&format!("deploy -d {both}")).expect(0, &[]);
+    ci.says("deploy -d").expect(0, &["bank.env"]);
+    for line in ["deploy -d", "plan", "compose -p shop run db true"] {
+        ann.says(line)
+            .expect(6, &["token ci (operator:shop) has chosen", both]);
+    }
+    ann.says(&format!("deploy -d {both}")).expect(0, &[]);
+    ann.says("deploy -d").expect(0, &["bank.env"]);
+}

@@ -50,6 +50,7 @@ pub(in crate::commands) async fn recall(
         if may_add {
             let recalled = Recalled::of(plain.clone(), &list, &place);
             if is_of(&recalled.args, &project, context) {
+                check_trusted(&plain, &recalled.args, &list)?;
                 return recalled.finish(&name, context);
             }
         }
@@ -84,6 +85,35 @@ fn is_of(args: &FileArgs, project: &ProjectKey, context: &Context) -> bool {
     };
     file::project_name(args).as_ref() == Some(&project.name)
         && (context.namespace.is_some() || is_there())
+}
+
+/// Refuses to read further files on the word of a confined user, who could then export them from the project.
+fn check_trusted(given: &FileArgs, recalled: &FileArgs, list: &FileList) -> Result<(), Failure> {
+    let Some(author) = &list.chosen_by else {
+        return Ok(());
+    };
+    let own = [file::paths(given), given.options.env_file.clone()].concat();
+    let files = file::paths(recalled);
+    let env_files = &recalled.options.env_file;
+    let is_own = |path: &PathBuf| {
+        path == Path::new(NO_ENV_FILE) || own.iter().any(|one| place::is_same(one, path))
+    };
+    if files.iter().chain(env_files).all(is_own) {
+        return Ok(());
+    }
+    let mut named = flags(&files);
+    for path in env_files {
+        named += &format!(" --env-file {}", place::shown(path));
+    }
+    Err(Failure::Refused {
+        message: format!(
+            "{} has chosen the project's files, and could read what you send; nothing was changed",
+            crate::progress::printable(author)
+        ),
+        hint: Some(format!(
+            "if these are the right files, name them once: `{named}`"
+        )),
+    })
 }
 
 fn in_shell(args: &FileArgs, variable: &str) -> bool {

@@ -86,8 +86,28 @@ impl FileRecord {
                 folder,
                 within: listing.within.clone(),
                 is_found: listing.is_found,
+                chosen_by: None,
             },
         }
+    }
+
+    /// Names a confined author as the one who has chosen the files, unless a trusted list has had them all.
+    pub(crate) fn attribute(&mut self, author: &str, before: Option<&Self>) {
+        let list = &self.list;
+        let is_trusted = before.map(|old| &old.list).is_some_and(|old| {
+            let has_all = |old: &[String], new: &[String]| {
+                new.iter()
+                    .all(|name| name == NO_ENV_FILE || old.contains(name))
+            };
+            // Without `within`, the folder says where a client looks for the files.
+            let has_place =
+                old.within == list.within && (list.within.is_some() || old.folder == list.folder);
+            old.chosen_by.is_none()
+                && has_place
+                && has_all(&old.compose, &list.compose)
+                && has_all(&old.env_files, &list.env_files)
+        });
+        self.list.chosen_by = (!is_trusted).then(|| author.to_owned());
     }
 
     /// Whether these Compose files and env files have the recorded content.

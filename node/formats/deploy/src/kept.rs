@@ -219,6 +219,28 @@ impl Kept {
         Some(FileRecord::of(&sources, &Listing::default()))
     }
 
+    /// Records in packed files that a confined `author` has written them, whatever they say themselves. `before` is the
+    /// record that they replace.
+    pub fn attributed(packed: Vec<u8>, author: &str, before: Option<&FileRecord>) -> Vec<u8> {
+        let Some(mut kept) = Self::unpack(&packed) else {
+            return packed;
+        };
+        kept.earlier.clear();
+        kept.record = kept.file_record();
+        if let Some(record) = &mut kept.record {
+            record.attribute(author, before);
+        }
+        let without_files = Self {
+            record: kept.record.clone(),
+            version: kept.version.clone(),
+            ..Self::default()
+        };
+        kept.pack()
+            .or_else(|| kept.without_values().pack())
+            .or_else(|| without_files.pack())
+            .unwrap_or_default()
+    }
+
     pub fn text(&self, path: &Path) -> Option<&str> {
         match &self.files.get(path)?.content {
             Content::Text(text) => Some(text),

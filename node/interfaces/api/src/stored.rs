@@ -63,6 +63,10 @@ pub struct FileList {
     /// Whether the Compose files were found by their usual names, and not named by the caller. Absent if unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub is_found: Option<bool>,
+    /// The user or token that has chosen these files, if it is confined to namespaces and is not the caller. Such a list
+    /// must not decide which files another user sends.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub chosen_by: Option<String>,
 }
 
 /// One deploy of a project's files.

@@ -36,8 +36,8 @@ impl Place {
         })
     }
 
-    /// Where a recorded file belongs. `None` outside the checkout: whoever may deploy a project can write its record,
-    /// and must not have another user's machine send them its files.
+    /// Where a recorded file belongs. `None` outside the checkout, since a node must not have this machine send it
+    /// any other file.
     pub(super) fn path(&self, name: &str) -> Option<PathBuf> {
         let path = absolute(&self.folder.join(name));
         let inner = path.strip_prefix(&self.top).ok()?;

@@ -180,6 +180,8 @@ impl Comparison<'_> {
                 record.variables.entry(name.clone()).or_insert(variables);
             }
             record.list.env_files = staying;
+            // The caller has not seen the missing files, and so does not vouch for them.
+            record.list.chosen_by.clone_from(&self.old.list.chosen_by);
         }
         risks
     }

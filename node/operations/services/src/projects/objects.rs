@@ -186,6 +186,7 @@ pub(crate) async fn store(
             .await
             .map_err(broken)?;
     }
+    let packed = super::file_list::attributed(context, caller, key, packed).await?;
     let packed = stored::with_earlier(context, caller, key, packed, restored).await?;
     parts::write(context, key, &packed, labels, existing).await
 }
