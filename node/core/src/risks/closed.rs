@@ -34,9 +34,14 @@ pub(super) fn risk(change: &Change<'_>, (old_key, old): Named<'_>) -> Option<Ris
     }
     let served = of_namespace(change, change.after);
     ended.retain(|way| !served.contains(way));
-    // A change that replaces one port or route with another does so on purpose.
+    // A change that replaces one port or route with another does so on purpose. What the service's neighbours gain is
+    // their own affair, unless they are new, like a proxy in front of it.
+    let newcomers = change.after.services.iter().filter(|(other, _)| {
+        other.namespace() == key.namespace() && !change.before.services.contains_key(other)
+    });
+    let brought: BTreeSet<String> = newcomers.flat_map(|(_, one)| ways_in(&one.spec)).collect();
     let added =
-        &(&served - &of_namespace(change, change.before)) | &(&ways_in(new) - &ways_in(old));
+        &(&brought - &of_namespace(change, change.before)) | &(&ways_in(new) - &ways_in(old));
     if ended.len() <= added.len() {
         return None;
     }

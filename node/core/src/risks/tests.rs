@@ -383,6 +383,16 @@ fn a_port_or_route_does_not_end_without_a_replacement() {
     };
     let handed_over = [deploy("db", served("")), deploy("proxy", proxy)];
     assert_eq!(cluster.risks(&handed_over), "");
+    let both = [
+        deploy("db", served("a.test")),
+        deploy("web", served("@1:5")),
+    ];
+    let cluster = Cluster {
+        desired: preview(&Desired::default(), &both).unwrap(),
+        ..Cluster::default()
+    };
+    let beside_a_move = [deploy("db", served("")), deploy("web", served("@2:5"))];
+    assert_eq!(cluster.risks(&beside_a_move), closed);
 }
 
 #[test]
