@@ -52,8 +52,14 @@ pub(super) struct Model {
     pub(super) recorded: Option<Inputs>,
     /// The operations that rollbacks must undo, as far back as a user could say.
     pub(super) history: Vec<Operation>,
-    /// The files of the last deploy, unless another operation has followed.
-    deployed: Option<Repository>,
+    /// How the last deploy got its files, unless another operation has followed.
+    deployed: Option<Naming>,
+}
+
+impl Operation {
+    fn has_failed(&self) -> bool {
+        matches!(self, Self::Deploy { has_failed, .. } if *has_failed)
+    }
 }
 
 impl Expected {
@@ -192,9 +198,14 @@ impl Model {
 
     fn after_failure(&self, failed: &str, wanted: &Release) -> Vec<Release> {
         let actions = &self.repository.actions;
+        // The earlier version could not reach the database any more.
+        let has_new_password = |name: &str| {
+            let before = self.running.get(name);
+            before.is_some_and(|before| before.password != wanted[name].password)
+        };
         let goes_back = match actions.get(failed) {
             Some(action) => *action == FailureAction::Rollback,
-            None => failed != DB && !wanted.contains_key(MIGRATE),
+            None => failed != DB && !wanted.contains_key(MIGRATE) && !has_new_password(failed),
         };
         if !goes_back {
             return vec![wanted.clone()];
@@ -202,22 +213,21 @@ impl Model {
         let mut result = wanted.clone();
         for (name, service) in &mut result {
             let stays = [DB, MIGRATE].contains(&name.as_str())
-                || actions.get(name.as_str()) == Some(&FailureAction::Pause);
+                || actions.get(name.as_str()) == Some(&FailureAction::Pause)
+                || has_new_password(name);
             if let Some(before) = self.running.get(name).filter(|_| name == failed || !stays) {
                 service.clone_from(before);
             }
         }
-        // No client may lose the password that its database has now. If it would, the release may also pause.
-        let kept = with_passwords(&result, wanted);
-        if failed == DB || kept == result {
-            return vec![result];
-        }
-        vec![kept, wanted.clone()]
+        // Orphans stay, unless the failure has come after their removal.
+        let mut with_orphans = self.running.clone();
+        with_orphans.extend(result.clone());
+        vec![with_orphans, result]
     }
 
     fn expect_rollback(&self, result: Release) -> Expected {
         let last = self.history.last();
-        let has_failed = matches!(last, Some(Operation::Deploy { has_failed, .. }) if *has_failed);
+        let has_failed = last.is_some_and(Operation::has_failed);
         let kept = with_passwords(&result, &self.running);
         let widens = self.running.iter().any(|(name, now)| {
             let next = result.get(name);
@@ -244,7 +254,7 @@ impl Model {
     pub(super) fn record(&mut self, step: &Step, result: Release) {
         let deployed = self.deployed.take();
         match step {
-            Step::Deploy(deploy) => self.record_deploy(deploy, &result, deployed.as_ref()),
+            Step::Deploy(deploy) => self.record_deploy(deploy, &result, deployed),
             Step::Remove(_) | Step::Down { .. } => {
                 let mut services = self.running.clone();
                 services.retain(|name, _| !result.contains_key(name));
@@ -277,18 +287,29 @@ impl Model {
         self.running = result;
     }
 
-    fn record_deploy(&mut self, deploy: &Deploy, result: &Release, deployed: Option<&Repository>) {
-        self.repository = self.repository.edited(deploy.edit, deploy.crashing);
+    fn record_deploy(&mut self, deploy: &Deploy, result: &Release, last: Option<Naming>) {
+        let edited = self.repository.edited(deploy.edit, deploy.crashing);
+        let has_same_files = edited == self.repository
+            && last.is_some_and(|last| {
+                last == deploy.naming
+                    || (deploy.naming == Naming::Recorded && last != Naming::Shell)
+            });
+        self.repository = edited;
         let has_failed = deploy.crashing.is_some();
         let inputs = self.inputs(deploy.naming);
         let keeps_inputs = self.recorded.as_ref() == Some(&inputs);
-        let is_repeated = keeps_inputs && deployed == Some(&self.repository);
         let is_unchanged = *result == self.running && !has_failed;
-        let follows_failure = matches!(self.history.last(), Some(Operation::Deploy { has_failed, .. }) if *has_failed);
-        if follows_failure || (is_unchanged && !is_repeated) {
+        // A user could take other files with the same effect for an operation, or for none.
+        if is_unchanged && !(keeps_inputs && has_same_files) {
             self.history.clear();
         }
-        if self.running.is_empty() || !is_healthy(&self.running) {
+        let failed = self.history.pop_if(|last| last.has_failed());
+        let is_mixed =
+            matches!(&failed, Some(Operation::Deploy { before, .. }) if *before != self.running);
+        if failed.is_some() {
+            self.history.clear();
+        }
+        if self.running.is_empty() || !is_healthy(&self.running) || is_mixed {
             self.history.clear();
         } else if !is_unchanged {
             self.history.push(Operation::Deploy {
@@ -303,7 +324,7 @@ impl Model {
             || (deploy.naming == Naming::Lacks(Input::EnvFile) && !keeps_inputs)
             || (deploy.naming == Naming::Shell && !self.repository.sets_all_variables());
         self.recorded = (!is_unclear).then_some(inputs);
-        self.deployed = Some(self.repository.clone());
+        self.deployed = Some(deploy.naming);
     }
 
     fn record_rollback(&mut self) {

@@ -54,14 +54,16 @@ impl Service {
         ports.is_some_and(|(now, next)| !now.is_public && next.is_public)
     }
 
+    fn closes_in(&self, next: &Self) -> bool {
+        (self.port.is_some() && next.port.is_none()) || (self.has_route && !next.has_route)
+    }
+
     fn consent_to(&self, next: &Self) -> Consent {
         let is_emptied =
             |now: &Option<String>, next: &Option<String>| now != next && is_empty(next);
         let is_risky = is_emptied(&self.password, &next.password)
             || is_emptied(&self.greeting, &next.greeting)
             || self.widens_to(next)
-            || (self.port.is_some() && next.port.is_none())
-            || (self.has_route && !next.has_route)
             || self.volume != next.volume;
         // A client alone may get the password that its database has had all along.
         let of_password = if self.volume.is_some() {
@@ -79,7 +81,13 @@ fn is_empty(value: &Option<String>) -> bool {
 }
 
 pub(super) fn consent(now: &Release, next: &Release) -> Consent {
+    // A new service may be meant to replace a port or route.
+    let may_replace = next
+        .iter()
+        .any(|(name, next)| !now.contains_key(name) && (next.has_route || next.port.is_some()));
     let each = next.iter().map(|(name, next)| match now.get(name) {
+        Some(now) if now.closes_in(next) && !may_replace => Consent::Needed,
+        Some(now) if now.closes_in(next) => now.consent_to(next).max(Consent::Open),
         Some(now) => now.consent_to(next),
         None if now.is_empty() => Consent::Needed.when(is_empty(&next.password)),
         None => Consent::Open.when(is_empty(&next.password)),

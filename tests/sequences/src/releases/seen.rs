@@ -66,7 +66,7 @@ impl Seen {
         }
         let mut replicas = self.replicas.iter().filter(|one| one.service == name);
         if name == WEB && migration_fails {
-            return replicas.all(|one| one.version != service.version);
+            return replicas.all(|one| one.version != self.release[MIGRATE].version);
         }
         let wanted = Service {
             port: None,
