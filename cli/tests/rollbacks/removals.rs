@@ -81,6 +81,21 @@ fn each_rollback_undoes_one_command() {
 }
 
 #[test]
+fn a_service_that_returns_after_its_job_does_not_wait_for_ever() {
+    let shop = Shop::new();
+    let job = json!({"command": ["true"], "x-dunlin": {"runtime": "process", "job": {}}});
+    let mut web = service("1");
+    web["depends_on"] = json!({"migrate": {"condition": "service_completed_successfully"}});
+    shop.deploy(&json!({"web": web, "migrate": job}), "")
+        .expect(0, &[]);
+    shop.run("rm shop/web").expect(0, &[]);
+    shop.run("down shop").expect(0, &[]);
+    shop.run("rollback shop").expect(0, &["does not run again"]);
+    shop.run("rollback shop").expect(0, &["runs again"]);
+    assert_eq!(shop.versions(&["web"]), "1");
+}
+
+#[test]
 fn a_secret_that_no_service_mounts_returns_with_its_removal() {
     let shop = Shop::new();
     let mut web = service("1");

@@ -13,7 +13,7 @@ use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::data::history;
 use dunlin_core::engine::Engine;
 use dunlin_state::desired::{Command, RemovedItem, RemovedService, mounted_items};
-use dunlin_state::model::{ProjectFiles, VolumeId, template_namespace};
+use dunlin_state::model::{ProjectFiles, ServiceKey, VolumeId, template_namespace};
 
 use self::data::Exchange;
 use self::removals::{Named, Taken};
@@ -156,6 +156,12 @@ impl Undo {
             .flat_map(|removed| &removed.spec.depends_on)
             .map(|needed| needed.service.clone())
             .collect();
+        let asked = awaited.clone();
+        let find = move |engine: &Engine| release_jobs(engine, &asked);
+        for command in context.engine.ask(find).await? {
+            undone.notes.extend(command.service().map(runs_again));
+            commands.push(command);
+        }
         for mut removed in self.services {
             if Arc::make_mut(&mut removed.spec).skip_hook() {
                 undone.notes.push(format!(
@@ -220,14 +226,35 @@ fn hold_job(removed: &mut RemovedService, is_awaited: bool) -> Option<String> {
         .as_mut()
         .filter(|job| job.schedule.is_none() && !job.manual)?;
     if is_awaited {
-        return Some(format!(
-            "the job {service} runs again, since other services wait for it"
-        ));
+        return Some(runs_again(service));
     }
     (job.manual, spec.policy.is_restored) = (true, true);
     Some(format!(
         "the job {service} does not run again; `dunlin job run {service}` runs it"
     ))
+}
+
+fn runs_again(job: &ServiceKey) -> String {
+    format!("the job {job} runs again, since other services wait for it")
+}
+
+/// An earlier rollback may have [held](hold_job) a job, for which a returning service would wait for ever.
+fn release_jobs(engine: &Engine, awaited: &BTreeSet<ServiceKey>) -> Vec<Command> {
+    let release = |key: &ServiceKey| {
+        let held = &engine.desired().services.get(key)?.spec;
+        if !held.policy.is_restored || held.policy.hook.is_some() {
+            return None;
+        }
+        let mut spec = Box::new(held.as_ref().clone());
+        spec.job.as_mut()?.manual = false;
+        spec.policy.is_restored = false;
+        Some(Command::Deploy {
+            service: key.clone(),
+            spec,
+            replicas: None,
+        })
+    };
+    awaited.iter().filter_map(release).collect()
 }
 
 fn again(removed: RemovedService) -> [Command; 2] {
