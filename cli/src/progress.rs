@@ -515,6 +515,7 @@ fn line(target: &Target, progress: &ServiceProgress, slow: bool) -> Line {
     let reason = match (slow, target.is_about(progress)) {
         (false, _) => None,
         (true, true) => progress.reason.clone(),
+        (true, false) if progress.undone.is_some() => Some("it is being rolled back".to_owned()),
         (true, false) => Some("another change has replaced this one".to_owned()),
     };
     Line {

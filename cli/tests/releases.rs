@@ -80,7 +80,7 @@ impl Shop {
             let key = format!("shop/{name}");
             let text = self.node.ask(&["inspect", "--json", &key]).text;
             let detail: serde_json::Value = serde_json::from_str(&text).expect("JSON");
-            let command = detail["spec"]["command"].to_string();
+            let command = detail[0]["spec"]["command"].to_string();
             let digit = command.chars().find_map(|one| one.to_digit(10));
             digit.expect("a release")
         })
@@ -97,7 +97,7 @@ fn a_crash_takes_the_release_back_and_leaves_the_database() {
     let shop = Shop::new(false, "");
     let said = [
         "no such module",
-        "rolled back: nightly, web, worker",
+        "rolled back: web, worker, nightly",
         "db keeps the new version: it has data",
         "`dunlin rollback shop`",
     ];
@@ -110,6 +110,9 @@ fn a_crash_takes_the_release_back_and_leaves_the_database() {
     let status = shop.node.ask(&["status"]).text;
     assert!(status.contains("`dunlin rollback shop`"), "{status}");
     assert!(!status.contains("shop/worker"), "{status}");
+
+    let event = "goes back with shop/nightly, shop/worker; `dunlin rollback shop`";
+    shop.node.ask(&["events"]).expect(0, &[event]);
 
     // As in `dunlin deploy || dunlin rollback web`.
     for service in ["shop/web", "shop/worker"] {

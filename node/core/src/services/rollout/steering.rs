@@ -10,7 +10,7 @@ use super::Rollout;
 use super::release::Releases;
 use super::sites::Pace;
 use crate::cluster::ClusterView;
-use crate::io::{Outbox, Request};
+use crate::io::{Effect, Event, Outbox, Request};
 use crate::services::turns::{PROPOSE_AGAIN_MS, Turns};
 
 /// Milliseconds from the completion of a rollout until that is written. A user who deploys specifications back to back
@@ -98,6 +98,10 @@ impl Steering {
             return;
         }
         let commands = releases.commands(key, change.clone(), written, now.wall);
+        if service.rollout.release.is_some() && !self.with_configs.contains_key(key) {
+            let text = describe(key, &commands, &view.desired);
+            out.effect(Effect::Event(Event::general(true, text)));
+        }
         let returning = commands.iter().filter_map(rolled_back);
         let mut returning = returning.filter_map(|key| view.desired.services.get(key));
         if returning.any(had_other_items) && !self.with_configs.contains_key(key) {
@@ -114,6 +118,22 @@ impl Steering {
         due.map(|(key, (change, wall))| releases.commands(key, change.clone(), written, *wall))
             .collect()
     }
+}
+
+/// The event of a failed release.
+fn describe(failed: &ServiceKey, commands: &[Command], desired: &Desired) -> String {
+    let back = desired.way_back(failed);
+    let returning = commands.iter().filter_map(rolled_back);
+    let (own, others): (Vec<_>, Vec<_>) = returning.partition(|key| *key == failed);
+    let others: Vec<String> = others.iter().map(ToString::to_string).collect();
+    let sequel = if own.is_empty() {
+        "is paused".to_owned()
+    } else if others.is_empty() {
+        "goes back".to_owned()
+    } else {
+        format!("goes back with {}", others.join(", "))
+    };
+    format!("the update of {failed} has failed, and {sequel}; {back} undoes the whole deploy")
 }
 
 /// The service that a command takes back.
