@@ -69,7 +69,7 @@ fn use_features(admin: &Daemon, folder: &Path) {
         "-n shop secret update logs.token @/tls.key",
         "job run shop/report",
         "exec shop/db env",
-        "deploy -f @/next.yaml",
+        "deploy -f @/next.yaml --accept dropped-file",
         "restart shop/db",
         "rollback shop/db",
         "backup run shop/shop_data",
