@@ -32,6 +32,8 @@ pub(crate) struct DataCopy {
     /// The services that ran before the exchange.
     stopped: Vec<ServiceKey>,
     phase: Phase,
+    /// Whether the remaining steps return to the earlier data.
+    is_undoing: bool,
     #[serde(skip)]
     live: Live,
 }
@@ -126,6 +128,7 @@ impl Procedure for DataCopy {
 
     fn undo(&mut self) -> bool {
         self.live.staging = None;
+        self.is_undoing = true;
         self.phase = match self.phase {
             Phase::Stop => Phase::Start,
             Phase::Exchange => Phase::PutBack,
@@ -145,6 +148,7 @@ impl Procedure for DataCopy {
             Phase::Exchange | Phase::PutBack if has_started => Resumed::OVERTAKEN,
             // Without a stopped service, nothing shows whether the data was used since.
             _ if !absence.is_short && self.stopped.is_empty() => Resumed::TOO_OLD,
+            Phase::Start if self.is_undoing => Resumed::Continues(UNDONE),
             Phase::Start => Resumed::FINISHES,
             Phase::Exchange if is_whole => {
                 self.phase = Phase::Start;
@@ -166,6 +170,7 @@ impl DataCopy {
             targets: plan.targets,
             stopped: Vec::new(),
             phase: Phase::Stage,
+            is_undoing: false,
             live: Live {
                 archive,
                 client: Some(client),
