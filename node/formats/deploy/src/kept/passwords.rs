@@ -1,10 +1,12 @@
 //! Gives the files of an earlier version the present passwords, so that a later edit or deploy of them keeps these too.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
+use dunlin_compose::{read_variables, write_variables};
 use dunlin_state::model::passwords::{Rotation, is_name};
 
-use super::{Content, Kept};
+use super::{Content, ENVIRONMENT, File, Kept};
 
 impl Kept {
     fn lines(&self) -> BTreeSet<&str> {
@@ -23,7 +25,36 @@ impl Kept {
             successor(line, rotation, &now).or_else(|| rewritten(line, rotation))
         };
         // A command such as `secret update` changes no file.
-        self.replace_lines(changed) || self.replace_lines(|line| rewritten(line, rotation))
+        self.replace_lines(changed)
+            || self.replace_lines(|line| rewritten(line, rotation))
+            || (rotation.earlier.is_empty() && self.set_variables(&rotation.present, present))
+    }
+
+    /// Sets the variables that these files use and that have the password in `present`, as the shell would. Returns
+    /// whether there is one.
+    fn set_variables(&mut self, password: &str, present: &Self) -> bool {
+        let is_used = |name: &str| {
+            let mut texts = self.compose.iter().filter_map(|path| self.text(path));
+            texts.any(|text| text.contains(&format!("${{{name}}}")))
+        };
+        let variables: BTreeMap<String, String> = present
+            .env_files
+            .iter()
+            .filter_map(|path| read_variables(present.text(path)?).ok())
+            .flatten()
+            .filter(|(name, value)| value == password && is_used(name))
+            .collect();
+        if variables.is_empty() {
+            return false;
+        }
+        let path = PathBuf::from(ENVIRONMENT);
+        let text = self.text(&path).unwrap_or_default().to_owned() + &write_variables(&variables);
+        self.files
+            .insert(path.clone(), File::new(text.into_bytes()));
+        if self.env_files.last() != Some(&path) {
+            self.env_files.push(path);
+        }
+        true
     }
 
     fn replace_lines(&mut self, replace: impl Fn(&str) -> Option<String>) -> bool {

@@ -288,6 +288,17 @@ fn as_rollback(deployment: &mut Outcome, services: &BTreeSet<ServiceKey>, snapsh
     deployment
         .orphans
         .retain(|orphan| !services.contains(orphan));
+    // A service whose profile is off is no orphan of the files, but a later deploy may have added it.
+    for known in snapshot.services.iter().filter(|_| !services.is_empty()) {
+        let key = &known.service;
+        let is_own =
+            key.namespace() == deployment.namespace && known.project() == Some(&deployment.project);
+        let mut deployed = deployment.request.services.iter();
+        let is_kept = services.contains(key) || deployed.any(|one| one.service == *key);
+        if is_own && !is_kept && !key.is_one_off() && !deployment.orphans.contains(key) {
+            deployment.orphans.push(key.clone());
+        }
+    }
     // The first deploy of these files has shown their notes.
     deployment.notes.clear();
     deployment.warnings.clear();
