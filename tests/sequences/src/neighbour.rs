@@ -62,7 +62,11 @@ fn works<T>(said: Said<T>) -> Result<T, Violation> {
 }
 
 async fn deploy(cluster: &Memory, file: &Value) -> Said {
-    let query = typed(json!({"project_name": PROJECT, "remove_orphans": true}));
+    deploy_accepting(cluster, file, "").await
+}
+
+async fn deploy_accepting(cluster: &Memory, file: &Value, accept: &str) -> Said {
+    let query = typed(json!({"project_name": PROJECT, "remove_orphans": true, "accept": accept}));
     cluster
         .post_project(query, archive(&[("compose.yaml", file.to_string())]))
         .await

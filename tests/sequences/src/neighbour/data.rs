@@ -180,7 +180,7 @@ impl Neighbour<'_> {
         }
         cluster.set_away(2, false).await;
         await_state(cluster, 2, &[NodeState::Alive]).await?;
-        works(super::deploy(cluster, &plain(1)).await)?;
+        works(super::deploy_accepting(cluster, &plain(1), "fewer-copies").await)?;
         for key in ["pair/one", "pair/two"] {
             works(
                 call::<op::Scale>(

@@ -54,6 +54,8 @@ pub(super) struct Model {
     pub(super) history: Vec<Operation>,
     /// How the last deploy got its files, unless another operation has followed.
     deployed: Option<Naming>,
+    /// Whether the services are of several deploys. A rollback of the next deploy does not restore such a mix.
+    is_mixed: bool,
 }
 
 impl Operation {
@@ -84,6 +86,7 @@ impl Model {
             recorded: Some(Inputs::new()),
             history: Vec::new(),
             deployed: None,
+            is_mixed: false,
         }
     }
 
@@ -275,6 +278,7 @@ impl Model {
             Step::RollBack => self.record_rollback(),
             Step::RollBackService(_) => {
                 if let Some(Operation::Deploy { recorded, .. }) = self.history.last() {
+                    self.is_mixed = true;
                     self.recorded
                         .take_if(|now| Some(&*now) != recorded.as_ref());
                 }
@@ -303,13 +307,12 @@ impl Model {
         if is_unchanged && !(keeps_inputs && has_same_files) {
             self.history.clear();
         }
-        let failed = self.history.pop_if(|last| last.has_failed());
-        let is_mixed =
-            matches!(&failed, Some(Operation::Deploy { before, .. }) if *before != self.running);
-        if failed.is_some() {
+        if self.history.last().is_some_and(Operation::has_failed) {
             self.history.clear();
         }
-        if self.running.is_empty() || !is_healthy(&self.running) || is_mixed {
+        let was_mixed = self.is_mixed;
+        self.is_mixed = has_failed && (was_mixed || *result != self.running);
+        if self.running.is_empty() || was_mixed {
             self.history.clear();
         } else if !is_unchanged {
             self.history.push(Operation::Deploy {
@@ -335,6 +338,7 @@ impl Model {
                 ..
             }) => {
                 self.recorded = recorded;
+                self.is_mixed = false;
                 if has_failed {
                     self.history.clear();
                 }
