@@ -129,7 +129,7 @@ db: unchanged
         .into_iter()
         .map(|a| a.line.split('?').take(1).collect())
         .collect();
-    assert_eq!(lines, ["POST /v1/submissions"]);
+    assert_eq!(lines, ["GET /v1/projects", "POST /v1/submissions"]);
 }
 
 #[tokio::test]
