@@ -109,7 +109,7 @@ fn a_crash_takes_the_release_back_and_leaves_the_database() {
     });
     let status = shop.node.ask(&["status"]).text;
     assert!(status.contains("`dunlin rollback shop`"), "{status}");
-    assert!(!status.contains("shop/worker"), "{status}");
+    assert!(status.contains("1 warning, 3 ok"), "{status}");
 
     let event = "goes back with shop/nightly, shop/worker; `dunlin rollback shop`";
     shop.node.ask(&["events"]).expect(0, &[event]);

@@ -181,10 +181,7 @@ impl Draft {
                 rollout.release = joined(release, service, after_failure);
             }
             RolloutChange::Accept => accept(&mut rollout),
-            RolloutChange::Reject(digest) if is_new => {
-                rollout.rejected.insert(0, digest.clone());
-                rollout.rejected.truncate(Rollout::MAX_REJECTED);
-            }
+            RolloutChange::Reject(digest) if is_new => reject(&mut rollout, digest),
             RolloutChange::Withdrawn if rollout.is_rollback && !rollout.paused => {
                 rollout.unattended = false;
                 rollout.reason = Some(format!("{}a push of the running image", Phrase::Asked));
@@ -346,6 +343,11 @@ fn joined(release: &Release, service: &Service, after_failure: bool) -> Option<R
         // Its way back would also lead behind the paused release, and thus behind that one's migration.
         goes_back: release.goes_back && !after_failure,
     })
+}
+
+fn reject(rollout: &mut Rollout, digest: &str) {
+    rollout.rejected.insert(0, digest.to_owned());
+    rollout.rejected.truncate(Rollout::MAX_REJECTED);
 }
 
 fn accept(rollout: &mut Rollout) {

@@ -36,7 +36,6 @@ mod updates;
 pub(crate) use boot::Prospect;
 pub(crate) use dependents::Dependents;
 pub(crate) use instants::awaited_run;
-pub(crate) use updates::WAITS_FOR;
 
 /// Whether a dependency's condition holds.
 #[derive(Debug, Clone, PartialEq, Eq)]

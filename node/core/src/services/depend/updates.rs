@@ -11,9 +11,6 @@ use dunlin_state::model::{Claim, RunId, ServiceKey};
 use super::boot::is_of_replicas;
 use super::{Gate, State};
 
-/// How the reason of a pause begins if the service has not failed itself.
-pub(crate) const WAITS_FOR: &str = "it waits for ";
-
 /// Whether only replicas of the dependency's newest revision count for `waiting`. `claims` are those of the dependency.
 pub(super) fn needs_newest(waiting: &Service, dependency: &Service, claims: &[&Claim]) -> bool {
     let is_coming = is_coming(dependency, claims);
@@ -96,7 +93,7 @@ impl Gate<'_> {
                 .map(|one| one.revision.clone()),
             change: RolloutChange::Pause {
                 reason: Some(format!(
-                    "{WAITS_FOR}{failed}, whose update has failed: {why}"
+                    "it waits for {failed}, whose update has failed: {why}"
                 )),
             },
         };

@@ -13,6 +13,7 @@ use dunlin_state::model::{
     passwords,
 };
 
+use super::Rollout;
 use crate::cluster::{Cluster, ClusterView};
 use crate::services::depend::Gate;
 
@@ -239,8 +240,8 @@ impl<'a> Releases<'a> {
         if rollout.is_rollback || key.is_instance() {
             return None;
         }
-        let is_own = |why: &str| !why.starts_with(crate::services::depend::WAITS_FOR);
-        if rollout.paused && rollout.failure().is_some_and(is_own) && rollout.previous.is_some() {
+        let tally = Rollout::of(key, service, &self.view.cluster).tally();
+        if rollout.paused && tally.failed > 0 && rollout.previous.is_some() {
             return self.hindrance(key, service);
         }
         self.hindrance_to_follow(key, service)
