@@ -323,10 +323,15 @@ fn labels_ask_for_features_and_a_wrong_one_is_named() {
     socket.expect(201, CREATE, &labelled(&asked));
     let shown = || a.ask(&["service", "inspect", "shop/web", "--json"]);
     shown().expect(0, &["\"copies\": 1", "\"host\": \"shop.test\""]);
+    let mistyped = ("dunlin.stanby.copies", "1");
+    let refusal = socket.expect(409, &socket.edit("shop_web").0, &labelled(&[mistyped]));
+    let risks = "closed-route:web,fewer-copies:shop_data";
+    let label = format!("dunlin.accept={risks}");
+    assert!(refusal.to_string().contains(&label), "{refusal}");
     let answer = socket.expect(
         200,
         &socket.edit("shop_web").0,
-        &labelled(&[("dunlin.stanby.copies", "1")]),
+        &labelled(&[mistyped, ("dunlin.accept", risks)]),
     );
     assert!(answer.to_string().contains("has no effect"), "{answer}");
     assert!(
