@@ -72,7 +72,9 @@ fn one_refusal_has_all_risks_and_their_flag() {
     let shop = Shop::new();
     let own = crate::daemon::address();
     let local = format!("'{own}:28431:80', '{own}:28432:81'");
-    shop.run("deploy", &local, &VARIABLES).expect(0, &[]);
+    // The volume gets its data here: a replica with ports is never ready, since `sleep` does not listen.
+    shop.run("deploy", "", &VARIABLES).expect(0, &[]);
+    shop.run("deploy -d", &local, &VARIABLES).expect(0, &[]);
 
     let public = "'28431:80'";
     let other = [("DB_PASSWORD", "hunter3")];
@@ -97,7 +99,7 @@ fn one_refusal_has_all_risks_and_their_flag() {
     )
     .expect(6, &["KEY of shop/db"]);
     // None of the refusals has changed anything.
-    shop.run("deploy", &local, &VARIABLES).expect(0, &[]);
+    shop.run("deploy -d", &local, &VARIABLES).expect(0, &[]);
 
     shop.run(&format!("deploy -d {flag}"), public, &other)
         .expect(0, &risks);
