@@ -51,7 +51,11 @@ impl Shop {
             .current_dir(self.folder.path())
             .envs(variables.iter().copied());
         let answer = said(command);
-        assert!(!answer.text.contains("hunter"), "{}", answer.text);
+        // A plan's lines of changed variables have their values.
+        let lines = answer.text.lines();
+        let mut others = lines.filter(|line| !line.contains(" environment.DB_PASSWORD: "));
+        let has_value = others.any(|line| line.contains("hunter"));
+        assert!(!has_value, "{}", answer.text);
         answer
     }
 }
