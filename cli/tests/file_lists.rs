@@ -273,7 +273,7 @@ fn files_with_the_usual_names_are_found_anew() {
 }
 
 #[test]
-fn another_first_file_needs_consent_unless_it_is_renamed_or_has_other_services() {
+fn another_file_replaces_the_only_one_if_the_command_names_it() {
     let office = Office::new();
     office.write("shop/live.yaml", &BASE.replace("base", "live"));
     office.write("shop/compose.yaml", BASE);
@@ -282,9 +282,12 @@ fn another_first_file_needs_consent_unless_it_is_renamed_or_has_other_services()
         &BASE.replace("web", "tool").replace("mail", "post"),
     );
     office.run("shop", "deploy -d live.yaml").expect(0, &[]);
-    for line in ["deploy -d", "deploy -d -p shop compose.yaml"] {
-        office.run("shop", line).expect(6, &["`-f live.yaml`"]);
-    }
+    office
+        .run("shop", "deploy -d")
+        .expect(6, &["`-f live.yaml`"]);
+    office.run("shop", "deploy -d compose.yaml").expect(0, &[]);
+    assert_eq!(office.values("shop/web"), "none base 1");
+    office.run("shop", "deploy -d live.yaml").expect(0, &[]);
     office.run("shop", "deploy -d tools.yaml").expect(0, &[]);
     office.run("shop", "TAG=2 deploy -d -p shop").expect(0, &[]);
     assert_eq!(office.values("shop/web"), "none live 2");

@@ -138,6 +138,11 @@ impl Comparison<'_> {
 
     fn compose_files(&self) -> Vec<Risk> {
         let recorded = &self.old.list.compose;
+        let new = &self.new.list;
+        if recorded.len() == 1 && new.compose.len() == 1 && new.is_found == Some(false) {
+            // The command names the one file that takes the place of the other, so none is forgotten.
+            return Vec::new();
+        }
         let dropped = recorded
             .iter()
             .filter(|name| !self.is_used(name))
