@@ -34,8 +34,8 @@ use crate::planning::standby::Copied;
 use crate::services::backups::DueBackup;
 use crate::services::depend::Wait;
 use crate::services::rollout::Rollout;
-use crate::verdict::Scope;
 use crate::services::rollout::release::{Releases, Stay};
+use crate::verdict::Scope;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Member {
