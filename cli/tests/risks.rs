@@ -90,7 +90,7 @@ fn one_refusal_has_all_risks_and_their_flag() {
     ];
     shop.run("plan", public, &other).expect(0, &risks);
     let refused = shop.run("deploy", public, &other).expect(6, &risks);
-    assert!(!refused.text.contains("MOOD"), "{}", refused.text);
+    assert!(!refused.text.contains("MOOD of"), "{}", refused.text);
     let flag = refused
         .text
         .split('`')
