@@ -158,14 +158,12 @@ async fn a_typed_project_is_edited_and_rolled_back_as_a_whole() {
     node.ask(&["project", "rollback", "mon"])
         .expect(6, &["no earlier version"]);
 
-    refused(
-        change(&node, &[(".env", "MOOD=${NONE:?$PW}")]).await,
-        "NONE is required",
-    );
-    refused(
-        change(&node, &[(".env", "PW=other")]).await,
-        "which is a secret",
-    );
+    for (text, why) in [
+        ("MOOD=${NONE:?$PW}", "NONE is required"),
+        ("PW=other", "which is a secret"),
+    ] {
+        refused(change(&node, &[(".env", text)]).await, why);
+    }
     refused(
         change(&node, &[("app.sh", &"x".repeat(520_000))]).await,
         "at most 500 KiB",

@@ -333,13 +333,8 @@ fn choose_shared(
             names(&all)
         ));
     }
-    holders.retain(|node, _| {
-        engine
-            .cluster()
-            .atlas()
-            .held_by(volume, *node)
-            .is_none_or(|held| !held.used)
-    });
+    let atlas = engine.cluster().atlas();
+    holders.retain(|node, _| atlas.held_by(volume, *node).is_none_or(|held| !held.used));
     risks.extend(holders.iter().filter(|(_, found)| found.was_adopted).map(|(node, _)| {
         let message = format!("{service} gets Docker's volume {name} on {}, which the cluster has used before and may be outdated", node_name(engine, *node));
         Risk::new(RiskKind::OtherData, name, message, format!("run `docker volume rm {name}` against that engine to start empty"))

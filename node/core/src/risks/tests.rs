@@ -56,7 +56,8 @@ impl Cluster {
     fn risks(&self, commands: &[Command]) -> String {
         let found = assess(self, commands, &Consent::default()).unwrap();
         let refused = found.refused.iter().map(|risk| risk.name() + "!");
-        Vec::from_iter(refused.chain(found.accepted.iter().map(Risk::name))).join(" ")
+        let accepted = found.accepted.iter().map(Risk::name);
+        refused.chain(accepted).collect::<Vec<_>>().join(" ")
     }
 }
 

@@ -14,7 +14,7 @@ pub(super) const RESTORED: &str = "restored";
 /// The rows of each volume.
 pub(super) type Data = BTreeMap<String, String>;
 
-/// An operation, with what it has taken.
+/// An operation, and the state that its rollback must restore.
 #[derive(Debug, Clone)]
 pub(super) enum Operation {
     Deploy {

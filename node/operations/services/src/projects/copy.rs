@@ -50,6 +50,7 @@ pub async fn copy(context: &Services, call: Upload<op::CopyData>) -> Answer<Byte
     }))
 }
 
+#[expect(clippy::unused_async, reason = "the router awaits every operation")]
 pub async fn import(context: &Services, call: Upload<op::ImportData>) -> Answer<ByteStream> {
     let (mut archive, input) = Archive::of(call.body);
     let context = context.clone();

@@ -238,7 +238,8 @@ fn work() -> Result<Message, Failure> {
         }
         Files::Commit(checkout) => {
             let kept = checkout.read()?;
-            let (adaptation, sent) = (kept.adaptation.clone(), Sent::committed(kept, &query));
+            let adaptation = kept.adaptation.clone();
+            let sent = Sent::committed(kept, &query);
             let orders = checkout.builds(&sent.read(query.namespace.as_deref())?, &adaptation)?;
             if !orders.is_empty() {
                 return Ok(Message::Unbuilt(orders));

@@ -40,7 +40,7 @@ impl Plan {
             caller.to(Verb::Scale).may_write(&plan.to.namespace)?;
         }
         if !is_archive || plan.from != plan.to {
-            let from = Some(&plan.from).filter(|_| !is_archive);
+            let from = (!is_archive).then_some(&plan.from);
             plan.report.passwords = passwords::other(context, from, &plan.targets).await?;
         }
         Ok(plan)
