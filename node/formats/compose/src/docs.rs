@@ -20,7 +20,7 @@ remarks here. The others are
 
 Unknown keys fail with the nearest known key as a hint, except those that start with `x-`. All faults of a file are reported at once, with line and column.
 
-- **Files.** Without `-f`: those that `COMPOSE_FILE` names, or the Compose file here or above it with its `compose.override.yaml`.
+- **Files.** Without `-f`: those that the project has [on record](deploys.md#recorded-files), those that `COMPOSE_FILE` names, or the Compose file here or above it with its `compose.override.yaml`.
   `dunlin deploy --dry-run --format compose` prints the result. A file has at most 1 MiB, 64 levels, and 200,000 values.
 - **Variables** have all forms of Compose, such as `${NAME:-default}`. They come from the environment of `dunlin deploy`, then from `.env` beside the file, or from the files of `--env-file` or `COMPOSE_ENV_FILES` in its place. An env file may be a pipe, as in `--env-file <(sops -d .env.enc)`; an empty pipe is an error.
 - **Containers.** Options for containers keep a service on nodes with an engine. For processes, options that protect (`read_only`, `cap_drop`, …) are refused.

@@ -135,8 +135,14 @@ fn containers_are_read_as_docker_shows_them() {
         {"Id": "3", "State": {"Running": true}, "Config": {"Labels": {"io.dunlin.cluster": "c"}}}
     ]"#;
     let read = containers(text).unwrap();
+    let labels = [("service", "db"), ("container-number", "2")];
+    let labels = labels.map(|(key, value)| (format!("com.docker.compose.{key}"), value.to_owned()));
     let first = Container {
         id: "1".to_owned(),
+        program: dunlin_state::model::ServiceSpec {
+            labels: labels.into(),
+            ..Default::default()
+        },
         restart: "on-failure:3".to_owned(),
         folders: [("/y".to_owned(), "/x".to_owned())].into(),
         ..container("db", 2, &[("/data", "v")])
