@@ -31,6 +31,10 @@ pub struct Removal {
     /// The volumes that it removes or leaves without a project, apart from those that its services mount.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<VolumeId>,
+    /// Set if it is a step of a rollback: the time of the deploy that has added the services. A service that was removed
+    /// before that deploy gets its earlier tombstone back, so that the next rollback can undo that removal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undoes: Option<u64>,
 }
 
 impl Removal {
@@ -98,6 +102,12 @@ pub struct RemovedItem {
     pub removal: Option<u64>,
 }
 
+struct Tombstone {
+    stamp: Stamp,
+    time: u64,
+    removal: Option<Removal>,
+}
+
 impl Document {
     /// Services, secrets and configs that do not exist any more.
     pub fn removed(&self) -> Removed {
@@ -120,30 +130,66 @@ impl Document {
             return None;
         }
         let aspect = |aspect| Key::Service(key.clone(), aspect);
+        let newest = Tombstone {
+            stamp: now.stamp,
+            time: now.time,
+            removal: self.removal(&aspect(Aspect::Spec)),
+        };
+        let tombstone = self.restored_by(&aspect(Aspect::Spec), newest);
+        let until = (tombstone.stamp != now.stamp).then_some(tombstone.stamp);
         let before = ServiceCells::of(
-            self.last(&aspect(Aspect::Spec)),
-            self.last(&aspect(Aspect::Image)),
-            self.last(&aspect(Aspect::Scale)),
-            self.last(&aspect(Aspect::Run)),
+            self.last(&aspect(Aspect::Spec), until),
+            self.last(&aspect(Aspect::Image), until),
+            self.last(&aspect(Aspect::Scale), until),
+            self.last(&aspect(Aspect::Run), until),
         );
         let before = before.service(key.namespace())?;
         Some(RemovedService {
             service: key.clone(),
-            at: now.time,
+            at: tombstone.time,
             spec: before.spec,
             replicas: before.replicas,
             running: before.running,
             is_unfinished: cells.was_unfinished(),
-            stamp: now.stamp,
-            removal: self
-                .removal(&aspect(Aspect::Spec))
+            stamp: tombstone.stamp,
+            removal: tombstone
+                .removal
                 .map(|removal| removal.within(key.namespace())),
+        })
+    }
+
+    /// The earlier tombstone that a rollback has brought back by writing this one, or else this one.
+    fn restored_by(&self, key: &Key, mut tombstone: Tombstone) -> Tombstone {
+        let oldest = self.table.versions(key).next();
+        for stamp in self.table.versions(key).rev() {
+            let Some(deployed) = tombstone.removal.as_ref().and_then(|one| one.undoes) else {
+                break;
+            };
+            // Without the version before a tombstone, nothing could come back.
+            if stamp < tombstone.stamp
+                && Some(stamp) != oldest
+                && let Some(earlier) = self.tombstone(key, stamp)
+                && earlier.time <= deployed
+            {
+                tombstone = earlier;
+            }
+        }
+        tombstone
+    }
+
+    fn tombstone(&self, key: &Key, stamp: Stamp) -> Option<Tombstone> {
+        let values = self.engine.values(&key.revision(stamp)?.to_string());
+        let register = newest(self.table.voids().sift(values))?.1.ok()?;
+        register.is_tombstone().then(|| Tombstone {
+            stamp,
+            time: register.time,
+            removal: serde_json::from_value(register.past).ok(),
         })
     }
 
     fn removed_item(&self, kind: ItemKind, item: &ItemKey) -> Option<RemovedItem> {
         let key = Key::Item(kind, item.clone());
-        let cell: Cell<ItemValue> = self.last(&key)?;
+        let cell: Cell<ItemValue> = self.last(&key, None)?;
         let whole = cell.item(&self.engine, self.table.voids(), (kind, item))?;
         let Item {
             stored,
@@ -173,8 +219,10 @@ impl Document {
     }
 
     /// The newest kept version that is not a tombstone.
-    fn last<T: Value>(&self, key: &Key) -> Option<Cell<T>> {
-        self.table.versions(key).rev().find_map(|stamp| {
+    fn last<T: Value>(&self, key: &Key, until: Option<Stamp>) -> Option<Cell<T>> {
+        let stamps = self.table.versions(key).rev();
+        let mut stamps = stamps.filter(|stamp| until.is_none_or(|until| *stamp <= until));
+        stamps.find_map(|stamp| {
             let version = key.revision(stamp)?.to_string();
             let values = self.table.voids().sift(self.engine.values(&version));
             let (bytes, register) = newest(values)?;

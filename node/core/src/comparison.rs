@@ -179,6 +179,10 @@ impl<'a> Comparer<'a> {
                 explained().map_or(count(self.living(key).len()), |found| found.wanted)
             }
             Mode::Global => 0,
+            // No slot of it starts again, so a claim that is gone is not missing.
+            Mode::Replicated if is_ended_run(service) => {
+                service.wanted_replicas().min(count(self.living(key).len()))
+            }
             Mode::Replicated => service.wanted_replicas(),
         }
     }
@@ -261,6 +265,11 @@ fn is_starting(claim: &Claim) -> bool {
     claim.phase == Phase::Running
         && claim.health == Some(Health::Starting)
         && claim.trial == Trial::Pending
+}
+
+fn is_ended_run(service: &Service) -> bool {
+    let run = service.jobs.run.as_ref();
+    run.is_some_and(|run| run.result.is_some())
 }
 
 fn count(n: usize) -> u32 {

@@ -159,11 +159,20 @@ def test_own_build(engine: str) -> None:
     shop.laptop.docker("pull", TAG)
     shop.deploys(laptop, "", "2")
 
+    # The pulled image is older than the build. At first the node lacks the tag, and then has an earlier image under it.
+    for pulled in "2", "3":
+        shop.edit("mine")
+        shop.deploys(laptop, "--build", "mine")
+        a.docker("pull", TAG)
+        shop.deploys(laptop, "", pulled)
+        shop.build(shop.b, "3")
+        shop.b.docker("push", TAG)
+
     shop.edit("colleague")
     shop.deploys(a, "--build", "colleague")
     shop.edit("not built")
     shop.deploys(laptop, "", "colleague")
-    shop.deploys(laptop, "--pull always", "2")
+    shop.deploys(laptop, "--pull always", "3")
 
     shop.edit("run")
     assert shop.dunlin(laptop, "compose run -T --build web cat /version") == "run"

@@ -50,8 +50,17 @@ struct Args {
     /// Sequences at a time; operations spend much of their time waiting
     #[arg(long, default_value_t = 6)]
     jobs: usize,
+    /// Write the story of each failure into this folder
+    #[arg(long)]
+    stories: Option<std::path::PathBuf>,
     #[command(flatten)]
     lab: Option<daemons::Lab>,
+}
+
+impl Args {
+    fn is_of_releases(&self, seed: u64) -> bool {
+        self.releases || (self.ending.is_none() && releases::has_seed(seed))
+    }
 }
 
 fn beside_this_program() -> String {
@@ -129,7 +138,10 @@ fn work(args: &Args, next: &AtomicU64) -> Vec<(u64, Violation, Vec<String>)> {
                     Some(lab) => run(lab, args, seed, &mut story).await,
                     None => {
                         let unused = Rc::clone(&unused);
-                        let cluster = memory::Memory::start(seed, folder.path(), unused).await;
+                        // A rollback orders deploys, removals and restores by their dates.
+                        let real_dates = args.is_of_releases(seed);
+                        let cluster =
+                            memory::Memory::start(seed, folder.path(), unused, real_dates).await;
                         run(&cluster, args, seed, &mut story).await
                     }
                 }
@@ -141,13 +153,19 @@ fn work(args: &Args, next: &AtomicU64) -> Vec<(u64, Violation, Vec<String>)> {
             // A long run may be ended before its summary.
             let Violation { rule, step, .. } = &violation;
             eprintln!("seed {seed}: \"{rule}\" fails at {step}");
+            // A repetition has another timing.
+            if let Some(folder) = &args.stories {
+                let lines = [story.join("\n"), violation.seen.clone()].join("\n");
+                let written = std::fs::write(folder.join(format!("{seed}.txt")), lines);
+                written.expect("the folder of stories exists");
+            }
             Some((seed, violation, story))
         });
     failed.collect()
 }
 
 async fn run(cluster: &impl Cluster, args: &Args, seed: u64, story: &mut Vec<String>) -> Verdict {
-    if args.releases || (args.ending.is_none() && releases::has_seed(seed)) {
+    if args.is_of_releases(seed) {
         releases::run(cluster, &args.binary, seed, args.steps, story).await
     } else {
         user::run(cluster, seed, (args.steps, args.ending), story).await

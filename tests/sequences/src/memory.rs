@@ -61,8 +61,16 @@ fn caller() -> Caller {
 }
 
 impl Memory {
-    pub(crate) async fn start(seed: u64, folder: &Path, unused: Rc<Unused>) -> Self {
+    /// Operations and storage read the real clock. With `has_real_dates` the engines do too, as in a daemon; otherwise
+    /// each wait puts them further ahead.
+    pub(crate) async fn start(
+        seed: u64,
+        folder: &Path,
+        unused: Rc<Unused>,
+        has_real_dates: bool,
+    ) -> Self {
         let (world, mut daemons) = (World::new(), Vec::new());
+        world.lock().has_real_dates = has_real_dates;
         for index in 0..NODES.len() {
             daemons.push(node::start(&world, (seed, index), folder, &unused, false).await);
         }

@@ -294,9 +294,12 @@ async fn give(
         ..by_content(tag, local)
     });
     let questions: Vec<ImageQuestion> = questions.collect();
-    // A node that shares this engine notes what the file's tags name now, and so can tell when a pull moves one.
+    // The node notes what the file's tags name now, and so can tell when a pull moves one.
     let named = users.iter().filter(|user| user.written.has_image);
-    let named = named.map(|user| question(&user.spec.image, ImageLook::Node));
+    let named = named.map(|user| ImageQuestion {
+        known: Some(local.by_content()),
+        ..question(&user.spec.image, ImageLook::Node)
+    });
     let all = questions.iter().cloned().chain(named).collect();
     let mut found = ask(namespace, all, context).await?;
     found.truncate(questions.len());

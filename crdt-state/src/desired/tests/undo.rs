@@ -68,6 +68,35 @@ fn removed_services_and_secrets_are_known_as_they_were() {
 }
 
 #[test]
+fn the_rollback_of_a_deploy_restores_the_removal_before_it() {
+    fn remove_web(document: &mut Document, id: u64, undoes: Option<u64>, wall: u64) {
+        let removal = Removal {
+            id,
+            undoes,
+            ..Removal::default()
+        };
+        let commands = [Command::PartOf(removal), remove("shop/web")];
+        document.propose(&commands, "ada", at(wall)).unwrap();
+    }
+    let mut document = Document::new(actor(1));
+    write(&mut document, deploy("shop/web", spec("a:1")), 1);
+    write(&mut document, scale("shop/web", 3), 2);
+    remove_web(&mut document, 1, None, 3);
+    let first = document.removed();
+
+    // A later removal is undone before the deploy is.
+    write(&mut document, deploy("shop/web", spec("a:2")), 5);
+    remove_web(&mut document, 2, None, 6);
+    write(&mut document, deploy("shop/web", spec("a:2")), 7);
+    remove_web(&mut document, 3, Some(4), 8);
+    assert_eq!(document.removed(), first);
+
+    write(&mut document, deploy("shop/web", spec("a:3")), 10);
+    remove_web(&mut document, 4, Some(9), 11);
+    assert_eq!(document.removed(), first);
+}
+
+#[test]
 fn a_removed_secret_is_forgotten_after_a_day() {
     let mut document = Document::new(actor(1));
     write(&mut document, put("shop/key", b"old"), 1);

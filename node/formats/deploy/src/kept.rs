@@ -27,7 +27,7 @@ use crate::{Built, Facts, FileRecord, Listing, OnDisk, Options, PROJECT_LABEL};
 
 pub use edit::Editable;
 pub use secrets::KeptSecret;
-pub use versions::{Marks, Versions, mark};
+pub use versions::{Earlier, Found, Marks, Versions, mark};
 
 /// Limit in bytes for all files, uncompressed.
 const MAX_BYTES: u64 = 4 << 20;
@@ -474,11 +474,9 @@ mod tests {
         then.services.push(known);
         let second = deploy(&again, facts, &then);
         assert_eq!(second.request.services, first.request.services);
-        assert_eq!(
-            second.files.unwrap().value,
-            item.value,
-            "kept once more, it is the same"
-        );
+        let mut again = Kept::unpack(&second.files.unwrap().value).unwrap();
+        assert_eq!(again.version.found.take().unwrap().marks.len(), 1);
+        assert!(again == kept, "kept once more, it is the same");
     }
 
     #[test]

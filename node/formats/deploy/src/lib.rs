@@ -55,7 +55,7 @@ pub use dunlin_state::model::pin;
 pub use facts::{Built, Facts, OnDisk};
 pub use file_list::{FileRecord, Listing};
 pub use images::registries;
-pub use kept::{Editable, Kept, KeptSecret, Marks, Versions, mark};
+pub use kept::{Earlier, Editable, Found, Kept, KeptSecret, Marks, Versions, mark};
 pub use manifests::early::EarlyHooks;
 pub use manifests::hooks::{hold_jobs, skip_hooks};
 pub use manifests::secrets::{adds_keys, without_new_keys};

@@ -51,6 +51,13 @@ impl RuntimesHandle {
         self.shared.docker.as_ref()?.compare_tag(tag, running).await
     }
 
+    /// Records that a build with this content stands for a tag, so that a later pull of the tag counts as newer.
+    pub async fn note_image_build(&self, tag: &str, content: &str) {
+        if let Some(docker) = &self.shared.docker {
+            docker.note_build(tag, content).await;
+        }
+    }
+
     /// Resolves an image's tag or digest in its registry, or returns the reason why that failed.
     pub async fn newest_image(&self, image: &str, namespace: &str) -> Result<Manifest, TagError> {
         match &self.shared.docker {

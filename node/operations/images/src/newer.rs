@@ -110,6 +110,16 @@ fn age(digest: &str, tag: &TagComparison, service: &ImageHistory) -> Age {
     }
 }
 
+/// A deploy that gives a build to the cluster names it in a question about the tag.
+pub(crate) async fn note_build(context: &Context, question: &ImageQuestion) {
+    let known = question.known.as_deref();
+    let content = known.and_then(|known| known.strip_prefix(ImageRef::LOCAL));
+    if let Some(content) = content.filter(|_| question.updates_of.is_none()) {
+        let runtimes = &context.runtimes;
+        runtimes.note_image_build(&question.image, content).await;
+    }
+}
+
 /// Puts the digest of the service that the question names in place of the node's, unless the node's image is newer.
 pub(crate) async fn weigh(
     context: &Context,

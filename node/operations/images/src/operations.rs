@@ -129,6 +129,7 @@ async fn resolve(
     let mut answer = answer(image.clone(), found);
     answer.absent = absent;
     if question.look == ImageLook::Node {
+        newer::note_build(context, question).await;
         newer::weigh(context, namespace, question, &mut answer).await;
     }
     answer

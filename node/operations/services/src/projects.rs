@@ -31,7 +31,6 @@ pub(crate) mod unfetched;
 pub mod with_data;
 mod write;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,7 +39,7 @@ use dunlin_api::{
 };
 use dunlin_base::turns::Turn;
 use dunlin_base::{Answer, ByteStream, Caller, Failure, Upload};
-use dunlin_state::model::{ContentId, ItemKey, ItemKind, ServiceKey};
+use dunlin_state::model::{ContentId, ItemKey, ItemKind};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use tokio::time::timeout;
@@ -99,8 +98,8 @@ pub(crate) struct Terms {
     pub(crate) is_new: bool,
     /// The repository for which this node must have a majority.
     pub(crate) repository: Option<dunlin_state::model::ProjectKey>,
-    /// For a rollback: the version that is deployed again, and its services, which stay even if its file lacks them.
-    pub(crate) restores: Option<(usize, BTreeSet<ServiceKey>)>,
+    /// Set if the deploy is a step of a rollback.
+    pub(crate) restores: Option<rollback::Restores>,
     /// The options of the command line.
     pub(crate) submitted: Option<SubmissionQuery>,
 }

@@ -15,7 +15,7 @@ use dunlin_base::views::rollouts;
 use dunlin_base::{Answer, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_data::operations::backups;
-use dunlin_state::desired::{Command, RemovedService, RolloutChange};
+use dunlin_state::desired::{Command, RemovedService, RolloutChange, is_same_version};
 use dunlin_state::model::{RiskKind, ServiceKey, VolumeId, both_write};
 use tokio::time::Instant;
 
@@ -43,6 +43,8 @@ pub(crate) struct ReplaceRequest {
     pub(crate) timeout_ms: Option<u64>,
     /// Whether new volumes begin empty, even if Swarm has left volumes of their names.
     pub(crate) fresh: bool,
+    /// For a rollback: the time of the deploy that it undoes.
+    pub(crate) undoes: Option<u64>,
 }
 
 /// Writes `units`, the commands of the request's services and of their secrets and configs. Then removes its orphans.
@@ -118,12 +120,12 @@ async fn attempt(
     };
     context.operations.supersede(&running(request));
     let away = away_notes(context, &request.stops).await?;
-    let hidden = hidden_routes(context, keys.clone()).await?;
+    let hidden = hidden_routes(context, keys).await?;
     let copied =
         |VolumeInheritance { from, to, node }: &_| format!("copied {from} to {to} on {node}");
     let report = DeployReport {
         changed,
-        services: after_deploy(context, caller, keys).await?,
+        services: after_deploy(context, caller, &request.deploy).await?,
         notes: request
             .copies
             .iter()
@@ -209,23 +211,31 @@ pub(crate) async fn run(
         .map(drop)
 }
 
-/// Resumes failed rollouts of these services, and returns their revisions.
+/// Resumes failed rollouts of the deployed services, and returns the revisions that the deploy has given them.
 async fn after_deploy(
     context: &Services,
     caller: &Caller,
-    keys: Vec<ServiceKey>,
+    deploy: &DeployRequest,
 ) -> Result<Vec<DeployedService>, Failure> {
-    retry(context, caller, keys.clone()).await?;
-    let revisions = move |engine: &Engine| {
-        let known = &engine.desired().services;
-        let keys = keys.into_iter();
-        let deployed = keys.filter_map(|service| {
-            let revision = known.get(&service)?.revision.clone();
-            Some(DeployedService { service, revision })
+    let keys = deploy.services.iter().map(|one| one.service.clone());
+    retry(context, caller, keys.collect()).await?;
+    let desired = context.engine.ask(|engine| engine.desired().clone());
+    let desired = desired.await?;
+    let deployed = deploy.services.iter().filter_map(|one| {
+        let known = desired.services.get(&one.service)?;
+        // A version that fails at once may have gone back already, and the caller must not wait for the earlier one.
+        let undone = known.rollout.previous.as_ref().filter(|failed| {
+            known.rollout.is_undone_automatically()
+                && is_same_version(&failed.spec, &one.spec)
+                && !is_same_version(&known.spec, &one.spec)
         });
-        deployed.collect()
-    };
-    Ok(context.engine.ask(revisions).await?)
+        let revision = undone.map_or(&known.revision, |failed| &failed.revision);
+        Some(DeployedService {
+            service: one.service.clone(),
+            revision: revision.clone(),
+        })
+    });
+    Ok(deployed.collect())
 }
 
 /// Resumes failed rollouts when the same specification is deployed again. The cause of the failure may have been

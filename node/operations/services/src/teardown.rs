@@ -276,9 +276,10 @@ impl Teardown {
         })
     }
 
-    /// A rollback of the deploy undoes this removal.
-    pub(crate) fn of_deploy(mut self) -> Self {
+    /// A rollback of the deploy undoes this removal. For `undoes`, see [`Removal::undoes`].
+    pub(crate) fn of_deploy(mut self, undoes: Option<u64>) -> Self {
         self.record.is_of_deploy = true;
+        self.record.undoes = undoes;
         self
     }
 

@@ -31,6 +31,8 @@ pub(super) struct World(Arc<Mutex<State>>);
 
 pub(super) struct State {
     pub(super) now: Now,
+    /// Whether waits advance only the monotonic clock.
+    pub(super) has_real_dates: bool,
     pub(super) nodes: Vec<Host>,
     /// The node whose daemon is to stop, and the number of moments until then.
     pub(super) fuse: Option<(usize, u32)>,
@@ -48,6 +50,7 @@ impl World {
                 mono: 0,
                 wall: wall_millis(),
             },
+            has_real_dates: false,
             nodes: Vec::new(),
             fuse: None,
             away: None,
@@ -161,7 +164,8 @@ impl State {
 
     pub(super) fn advance(&mut self, millis: u64) {
         self.now.mono += millis;
-        self.now.wall = wall_millis().max(self.now.wall + millis);
+        let skipped = if self.has_real_dates { 0 } else { millis };
+        self.now.wall = wall_millis().max(self.now.wall + skipped);
         for at in 0..self.nodes.len() {
             for event in self.nodes[at].end_replicas() {
                 self.input(at, Input::Runtime(event));

@@ -221,8 +221,13 @@ impl Neighbour<'_> {
         self.begin(&plain(1)).await?;
         let folder = tempfile::tempdir().expect("a folder is made");
         let passphrase = self.back_up(folder.path()).await?;
-        let cluster =
-            &Memory::start(0, &self.cluster.folder.join("new"), Rc::new(Unused::new(1))).await;
+        let cluster = &Memory::start(
+            0,
+            &self.cluster.folder.join("new"),
+            Rc::new(Unused::new(1)),
+            false,
+        )
+        .await;
         add_target(cluster, folder.path(), passphrase).await?;
         let stop = self.draw(8);
         let recover =

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::release::{
-    Consent, DB, MIGRATE, Release, Service, TOOLS, consent, is_healthy, with_passwords,
+    Consent, DB, MIGRATE, Release, Service, TOOLS, WEB, consent, is_healthy, with_passwords,
 };
 use super::repository::{FailureAction, Input, Inputs, Repository};
 use super::steps::{Deploy, Naming, Step};
@@ -54,8 +54,6 @@ pub(super) struct Model {
     pub(super) history: Vec<Operation>,
     /// How the last deploy got its files, unless another operation has followed.
     deployed: Option<Naming>,
-    /// Whether the services are of several deploys. A rollback of the next deploy does not restore such a mix.
-    is_mixed: bool,
 }
 
 impl Operation {
@@ -86,7 +84,6 @@ impl Model {
             recorded: Some(Inputs::new()),
             history: Vec::new(),
             deployed: None,
-            is_mixed: false,
         }
     }
 
@@ -278,7 +275,6 @@ impl Model {
             Step::RollBack => self.record_rollback(),
             Step::RollBackService(_) => {
                 if let Some(Operation::Deploy { recorded, .. }) = self.history.last() {
-                    self.is_mixed = true;
                     self.recorded
                         .take_if(|now| Some(&*now) != recorded.as_ref());
                 }
@@ -310,13 +306,11 @@ impl Model {
         if self.history.last().is_some_and(Operation::has_failed) {
             self.history.clear();
         }
-        let was_mixed = self.is_mixed;
-        self.is_mixed = has_failed && (was_mixed || *result != self.running);
-        if self.running.is_empty() || was_mixed {
+        if self.running.is_empty() {
             self.history.clear();
         } else if !is_unchanged {
             self.history.push(Operation::Deploy {
-                before: self.running.clone(),
+                before: self.serving(),
                 recorded: self.recorded.clone(),
                 has_failed,
             });
@@ -330,6 +324,19 @@ impl Model {
         self.deployed = Some(deploy.naming);
     }
 
+    /// The running release, but with the last working version of each service whose update has never worked.
+    fn serving(&self) -> Release {
+        let migration_fails = self.running.get(MIGRATE).is_some_and(|job| job.crashes);
+        let mut release = self.running.clone();
+        for (name, service) in &mut release {
+            let waits = name == WEB && migration_fails;
+            if let Some(working) = self.proven.get(name).filter(|_| service.crashes || waits) {
+                service.clone_from(working);
+            }
+        }
+        release
+    }
+
     fn record_rollback(&mut self) {
         match self.history.pop() {
             Some(Operation::Deploy {
@@ -338,7 +345,6 @@ impl Model {
                 ..
             }) => {
                 self.recorded = recorded;
-                self.is_mixed = false;
                 if has_failed {
                     self.history.clear();
                 }

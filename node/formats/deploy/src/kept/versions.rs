@@ -46,6 +46,43 @@ pub fn mark(spec: &ServiceSpec) -> String {
     mark
 }
 
+/// The services of a project as a deploy has found them. They need not be those of one version: a failed deploy may
+/// have gone back in part, and commands may have changed or removed some.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Found {
+    pub marks: Marks,
+    /// The end of the digest of each image that the deploy has replaced, since a mark has only the tag.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub images: BTreeMap<ServiceKey, String>,
+}
+
+impl Found {
+    const DIGITS: usize = 12;
+
+    fn digest(spec: &ServiceSpec) -> Option<&str> {
+        let digest = ImageRef::new(&spec.image).digest?;
+        digest.get(digest.len().saturating_sub(Self::DIGITS)..)
+    }
+
+    pub fn has(&self, service: &ServiceKey, spec: &ServiceSpec) -> bool {
+        self.marks.get(service) == Some(&mark(spec)) && self.has_image(service, spec)
+    }
+
+    pub fn has_image(&self, service: &ServiceKey, spec: &ServiceSpec) -> bool {
+        let recorded = self.images.get(service);
+        recorded.is_none_or(|digest| Self::digest(spec) == Some(digest))
+    }
+}
+
+/// A state to which a project can return.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Earlier {
+    /// The position of the version whose files it had.
+    pub version: usize,
+    pub services: Found,
+}
+
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Version {
@@ -54,9 +91,12 @@ pub(super) struct Version {
     /// Of the services that the deploy has changed, before it. They move to the previous version's `last`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     replaces: Marks,
-    /// What commands had made of the services when the next version came. A rollback returns to that.
+    /// What commands had made of the services when the next version came.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     last: Marks,
+    /// What the rollback of this deploy restores. Without it, that is the whole version before.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) found: Option<Found>,
     /// The services among `marks` that the deploy removes a little later.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) removes: BTreeSet<ServiceKey>,
@@ -80,9 +120,18 @@ impl Version {
             .services
             .iter()
             .filter(|known| project.has(&known.service, &known.spec));
-        let mut replaces: Marks = known
-            .map(|known| (known.service.clone(), mark(&known.spec)))
-            .collect();
+        let mut found = Found::default();
+        for known in known {
+            let key = &known.service;
+            found.marks.insert(key.clone(), mark(&known.spec));
+            let new = request.services.iter().find(|new| new.service == *key);
+            if new.is_some_and(|new| new.spec.image != known.spec.image)
+                && let Some(digest) = Found::digest(&known.spec)
+            {
+                found.images.insert(key.clone(), digest.to_owned());
+            }
+        }
+        let mut replaces = found.marks.clone();
         let mut marks = replaces.clone();
         marks.extend(
             request
@@ -94,7 +143,39 @@ impl Version {
         Self {
             marks,
             replaces,
+            found: (!found.marks.is_empty()).then_some(found),
             ..Self::default()
+        }
+    }
+
+    /// Whether a deploy of the files of `old` adds nothing that a rollback could undo: it changes no service, or it
+    /// tries again from the same state.
+    fn repeats(&self, old: &Self) -> bool {
+        let is_step = |found: &Found| {
+            (found.marks != self.marks || !self.removes.is_empty())
+                && old.found.as_ref().map(|old| &old.marks) != Some(&found.marks)
+        };
+        self.marks.iter().all(|mark| old.has(mark)) && !self.found.as_ref().is_some_and(is_step)
+    }
+
+    /// Takes the record of the version that a rollback has deployed again.
+    fn restore(&mut self, old: Self) {
+        let stay = old.services().marks;
+        self.removes.retain(|key| !stay.contains_key(key));
+        self.last = stay;
+        self.last
+            .retain(|key, mark| self.marks.get(key) != Some(mark));
+        self.found = old.found;
+        self.first_at = old.first_at.or(Some(old.at));
+    }
+
+    fn services(&self) -> Found {
+        let mut marks = self.marks.clone();
+        marks.retain(|key, _| !self.removes.contains(key));
+        marks.extend(self.last.clone());
+        Found {
+            marks,
+            ..Found::default()
         }
     }
 
@@ -109,6 +190,11 @@ impl Kept {
     /// Whether a service had this [`mark`] with these files.
     pub fn had(&self, service: &ServiceKey, mark: &String) -> bool {
         self.version.has((service, mark))
+    }
+
+    /// Whether the deploy of these files left a service with this [`mark`].
+    pub fn gave(&self, service: &ServiceKey, mark: &String) -> bool {
+        self.version.marks.get(service) == Some(mark)
     }
 
     fn relative<'a>(&self, path: &'a Path) -> &'a Path {
@@ -219,25 +305,44 @@ impl Versions {
         differing.map(|(service, _)| service.clone()).collect()
     }
 
-    /// The services that existed with a version.
-    pub fn services(&self, index: usize) -> BTreeSet<ServiceKey> {
-        self.get(index)
-            .into_iter()
-            .flat_map(|Kept { version, .. }| {
-                version
-                    .marks
-                    .keys()
-                    .filter(|key| !version.removes.contains(key))
-            })
-            .cloned()
-            .collect()
+    /// A version with all its services.
+    pub fn whole(&self, index: usize) -> Option<Earlier> {
+        Some(Earlier {
+            version: index,
+            services: self.get(index)?.version.services(),
+        })
     }
 
-    /// The version to which a rollback of the project returns. It completes the rollback of single services.
-    pub fn previous(&self, marks: &Marks) -> Option<usize> {
-        match self.current(marks) {
-            0 => (1..self.0.len()).find(|index| !self.0[*index].version.is_undone),
-            current => Some(current),
+    /// The state before the deploy of a version.
+    pub fn before(&self, index: usize) -> Option<Earlier> {
+        let version = (index + 1..self.0.len()).find(|index| !self.0[*index].version.is_undone)?;
+        match self.0[index].version.found.clone() {
+            Some(services) => Some(Earlier { version, services }),
+            None => self.whole(version),
+        }
+    }
+
+    /// Whether the newest version with which a service had the mark `one` is older than that for `other`.
+    pub fn is_older(&self, service: &ServiceKey, one: &String, other: &String) -> bool {
+        let had = |kept: &Kept, mark| kept.had(service, mark);
+        let one = self
+            .0
+            .iter()
+            .position(|kept| !kept.version.is_undone && had(kept, one));
+        let other = self.0.iter().position(|kept| had(kept, other));
+        one.zip(other).is_some_and(|(one, other)| one > other)
+    }
+
+    /// The version whose files describe these services: the `newest` one, unless all have gone back to an older one.
+    pub fn describing(&self, marks: &Marks, newest: usize) -> usize {
+        let versions = self.0.get(newest..).unwrap_or_default();
+        let position = |mark| versions.iter().position(|kept| kept.version.has(mark));
+        let oldest = marks.iter().filter_map(position).max().unwrap_or(0);
+        let mut known = marks.iter().filter(|mark| position(*mark).is_some());
+        if known.all(|mark| versions[oldest].version.has(mark)) {
+            newest + oldest
+        } else {
+            newest
         }
     }
 
@@ -299,6 +404,39 @@ impl Versions {
         self.0.truncate(MAX_VERSIONS);
     }
 
+    fn undo_before(&mut self, current: usize) {
+        for (index, Kept { version, .. }) in self.0.iter_mut().enumerate().take(current + 1) {
+            version.is_undone = index < current;
+        }
+    }
+
+    /// Records in the stored versions how the deploy of a `new` one has found the project.
+    fn close(&mut self, new: &Version, mut replaces: Marks) {
+        let mut before = new.marks.clone();
+        // A service that returns with this deploy says nothing about the time before it.
+        before.retain(|service, _| {
+            let newest = self.0.first();
+            newest.is_some_and(|newest| newest.version.marks.contains_key(service))
+        });
+        before.extend(replaces.clone());
+        let found = new.found.as_ref().map_or(&before, |found| &found.marks);
+        let current = self.describing(found, 0);
+        self.undo_before(current);
+        let is_unrecorded = self
+            .get(current)
+            .is_some_and(|old| old.version.marks.is_empty());
+        if !is_unrecorded {
+            replaces.retain(|key, mark| !self.0.iter().any(|kept| kept.gave(key, mark)));
+        }
+        match self.0.get_mut(current) {
+            Some(old) if is_unrecorded => {
+                old.version.marks = new.marks.clone().into_iter().chain(replaces).collect();
+            }
+            Some(old) => old.version.last = replaces,
+            None => {}
+        }
+    }
+
     /// Adds the packed files of a deploy, and packs as many versions as fit. `restored` is the version that a rollback
     /// has deployed again. `None` if the files have to be stored by themselves.
     pub fn add(
@@ -309,45 +447,22 @@ impl Versions {
     ) -> Option<Vec<u8>> {
         let mut new = Kept::unpack(packed).filter(|new| !new.version.marks.is_empty())?;
         let replaces = std::mem::take(&mut new.version.replaces);
-        let stay = restored
-            .map(|index| self.services(index))
-            .unwrap_or_default();
-        new.version.removes.retain(|key| !stay.contains(key));
-        let is_same = |old: &Kept| {
-            old.has_files_of(&new) && new.version.marks.iter().all(|mark| old.version.has(mark))
-        };
-        if restored.is_some() || !self.0.first().is_some_and(is_same) {
-            let mut before = new.version.marks.clone();
-            // A service that returns with this deploy says nothing about the time before it.
-            before.retain(|service, _| {
-                self.0
-                    .first()
-                    .is_some_and(|newest| newest.version.marks.contains_key(service))
-            });
-            before.extend(replaces.clone());
-            new.version.first_at = restored.and_then(|index| self.deployed_at(index));
-            let current = restored.unwrap_or_else(|| self.current(&before));
-            for (index, Kept { version, .. }) in self.0.iter_mut().enumerate().take(current + 1) {
-                version.is_undone = index < current;
-            }
-            match self.0.get_mut(current) {
-                Some(_) if restored.is_some() => drop(self.0.remove(current)),
-                Some(old) if old.version.marks.is_empty() => {
-                    old.version.marks = new
-                        .version
-                        .marks
-                        .clone()
-                        .into_iter()
-                        .chain(replaces)
-                        .collect()
-                }
-                Some(old) => old.version.last = replaces,
-                None => {}
-            }
-            (new.version.at, new.version.author) = (at, author);
-            self.0.insert(0, new);
-        } else if let Some(newest) = self.0.first_mut() {
+        let is_same = |old: &Kept| old.has_files_of(&new) && new.version.repeats(&old.version);
+        if restored.is_none()
+            && let Some(newest) = self.0.first_mut().filter(|newest| is_same(newest))
+        {
             newest.repeat(new, at);
+        } else {
+            match restored.filter(|index| *index < self.0.len()) {
+                Some(index) => {
+                    self.undo_before(index);
+                    new.version.restore(self.0.remove(index).version);
+                }
+                None => self.close(&new.version, replaces),
+            }
+            new.version.at = at;
+            new.version.author = author;
+            self.0.insert(0, new);
         }
         self.make_room();
         let (newest, earlier) = self.0.split_first()?;

@@ -89,11 +89,17 @@ pub(crate) fn keep_finished(
     }
 }
 
-/// A job that came back after its removal runs only when its specification changes.
+/// A job that came back after its removal runs only when its specification changes, or a service waits for it.
 pub(crate) fn keep_restored(services: &mut [DeployService], snapshot: &Snapshot) {
+    let awaited: BTreeSet<_> = services
+        .iter()
+        .flat_map(|one| crate::reruns::awaited(&one.service, &one.spec))
+        .cloned()
+        .collect();
     for DeployService { service, spec, .. } in services {
         if let Some(known) = snapshot.service(service).map(|known| &known.spec)
             && known.policy.is_restored
+            && !awaited.contains(service)
             && known.image == spec.image
             && mark(known) == mark(spec)
         {

@@ -5,6 +5,8 @@
 
 mod secrets;
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use dunlin_api::{ChangeReport, ErrorCode, ProjectQuery};
 use dunlin_base::{Answer, Caller, Failure};
 use dunlin_compose::ProjectItem;
@@ -48,7 +50,7 @@ impl From<Note> for String {
     }
 }
 
-fn uses(service: &ServiceKey, spec: &ServiceSpec, item: &ProjectItem) -> bool {
+pub(super) fn uses(service: &ServiceKey, spec: &ServiceSpec, item: &ProjectItem) -> bool {
     service.namespace() == item.key.namespace()
         && spec
             .item_sources()
@@ -288,6 +290,41 @@ impl Restoration {
             }
         }
         Ok(plan)
+    }
+
+    /// Gives the configs that only these services use the content of their own versions, which are not the project's.
+    pub(super) async fn except(
+        &mut self,
+        context: &Services,
+        caller: &Caller,
+        versions: &Versions,
+        specs: &BTreeMap<ServiceKey, ServiceSpec>,
+        apart: &BTreeSet<ServiceKey>,
+    ) -> Answer<()> {
+        let items = context.engine.ask(|engine| engine.desired().items.clone());
+        let present = items.await?;
+        let is_only_theirs = |item: &ProjectItem| {
+            let mut users = specs.iter().filter(|(key, spec)| uses(key, spec, item));
+            item.kind == ItemKind::Config && users.all(|(key, _)| apart.contains(key))
+        };
+        for (key, spec) in specs.iter().filter(|(key, _)| apart.contains(key)) {
+            let has_items = spec.item_sources().next().is_some();
+            let Some(version) = versions.with(key, spec).filter(|_| has_items) else {
+                continue;
+            };
+            let items = stored_items(context, caller, version).await;
+            for item in items.into_iter().flatten() {
+                if uses(key, spec, &item)
+                    && is_only_theirs(&item)
+                    && let Some(present) = present.configs.get(&item.key)
+                {
+                    self.items
+                        .retain(|(kind, name, _)| *kind != item.kind || *name != item.key);
+                    self.add_config(item, present);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Has `write` make one change of the rollback and the commands that restore the items. Adds notes to its result.

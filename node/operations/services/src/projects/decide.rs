@@ -1,13 +1,13 @@
 //! Gathers the information that a deploy needs until it can be decided.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use dunlin_api::{DeployedItem, ErrorCode, Snapshot};
 use dunlin_base::{Caller, Failure};
 use dunlin_data::paths;
 use dunlin_images::operations as images;
 use dunlin_state::desired::{Command, NewItem};
-use dunlin_state::model::{ContentId, ItemKey, ItemKind, ProjectFiles, ServiceKey};
+use dunlin_state::model::{ContentId, ItemKey, ItemKind, ProjectFiles};
 
 use super::hooks::Revisions;
 use super::planner::{Job, Message, Outcome, broken};
@@ -25,6 +25,8 @@ pub(super) struct Decided {
     /// The commands that store the project's files in the cluster.
     pub(super) files: Vec<Command>,
     pub(super) kind: ReleaseKind,
+    /// For a rollback: the time of the deploy that it undoes.
+    pub(super) undoes: Option<u64>,
 }
 
 /// Decides again if the deploy is refused while another one changes the stored objects that it has read.
@@ -98,14 +100,15 @@ async fn attempt(
             }
             Message::Decided(mut deployment) => {
                 caller.may_write(&deployment.namespace)?;
-                if let Some((_, services)) = &terms.restores {
-                    as_rollback(&mut deployment, services, &snapshot);
+                if let Some(restores) = &terms.restores {
+                    restores.adapt(&mut deployment, &snapshot);
                 }
                 let files = kept(context, caller, &mut deployment, terms).await?;
                 check(context, &deployment, terms).await?;
                 return Ok(Settled::Done(Box::new(Decided {
                     files,
                     kind: ReleaseKind::of(terms),
+                    undoes: terms.restores.as_ref().and_then(|one| one.undoes),
                     ..decided(*deployment, sealed, &snapshot)
                 })));
             }
@@ -222,7 +225,7 @@ async fn kept(
             .basis
             .get_or_insert(terms.basis.clone().unwrap_or(now));
     }
-    let restored = terms.restores.as_ref().map(|(version, _)| *version);
+    let restored = terms.restores.as_ref().map(|one| one.version);
     let (packed, labels) = (files.value.clone(), Some(files.labels.clone()));
     objects::store(
         context,
@@ -280,81 +283,6 @@ fn decided(
         deployment,
         files: Vec::new(),
         kind: ReleaseKind::default(),
-    }
-}
-
-/// `services` are those of the version to which the project returns.
-fn as_rollback(deployment: &mut Outcome, services: &BTreeSet<ServiceKey>, snapshot: &Snapshot) {
-    deployment
-        .orphans
-        .retain(|orphan| !services.contains(orphan));
-    // A service whose profile is off is no orphan of the files, but a later deploy may have added it.
-    for known in snapshot.services.iter().filter(|_| !services.is_empty()) {
-        let key = &known.service;
-        let is_own =
-            key.namespace() == deployment.namespace && known.project() == Some(&deployment.project);
-        let mut deployed = deployment.request.services.iter();
-        let is_kept = services.contains(key) || deployed.any(|one| one.service == *key);
-        if is_own && !is_kept && !key.is_one_off() && !deployment.orphans.contains(key) {
-            deployment.orphans.push(key.clone());
-        }
-    }
-    // The first deploy of these files has shown their notes.
-    deployment.notes.clear();
-    deployment.warnings.clear();
-    deployment.hooks = None;
-    let services = &mut deployment.request.services;
-    dunlin_deploy::skip_hooks(services, snapshot);
-    dunlin_deploy::reruns::cancel(services, snapshot);
-    deployment
-        .notes
-        .extend(dunlin_deploy::hold_jobs(services, snapshot));
-    keep_stopped(deployment, snapshot);
-    keep_rules(deployment, snapshot);
-}
-
-/// As in the rollback of one service, rules stay. Those of manifests are objects, and return with the others.
-fn keep_rules(deployment: &mut Outcome, snapshot: &Snapshot) {
-    for one in &mut deployment.request.services {
-        let (key, spec) = (&one.service, &mut one.spec);
-        let known = snapshot.service(key).map(|known| &known.spec);
-        let Some(present) =
-            known.filter(|present| present.traffic.only_rules() != spec.traffic.only_rules())
-        else {
-            continue;
-        };
-        if spec.is_of_kubernetes() {
-            let note = format!(
-                "{key} gets the rules of the earlier policies; `dunlin explain {key}` lists them"
-            );
-            deployment.notes.push(note);
-            continue;
-        }
-        spec.take_rules(present);
-        deployment.notes.push(format!(
-            "{key} keeps its present callers, egress and bandwidth; a deploy changes them"
-        ));
-    }
-}
-
-/// A rollback starts no service that a user has stopped, only one whose successor it stops.
-fn keep_stopped(deployment: &mut Outcome, snapshot: &Snapshot) {
-    let successors = Vec::from_iter(
-        deployment
-            .request
-            .services
-            .iter()
-            .filter(|one| one.stopped)
-            .filter_map(|one| snapshot.service(&one.service)),
-    );
-    let was_renamed = |known: &dunlin_api::KnownService| {
-        successors
-            .iter()
-            .any(|new| new.running && new.spec.volumes == known.spec.volumes)
-    };
-    for one in &mut deployment.request.services {
-        one.stopped |= snapshot
-            .service(&one.service)
-            .is_some_and(|known| !known.running && !was_renamed(known));
+        undoes: None,
     }
 }

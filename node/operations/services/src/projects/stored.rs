@@ -81,20 +81,6 @@ impl Stored {
         })
     }
 
-    /// The version to which a rollback returns. A deploy that has ended at its hooks has stored none, so the rollback of
-    /// that deploy returns to the version that still runs.
-    pub(super) fn previous(&self) -> Option<usize> {
-        let is_unfinished = self.services.iter().any(|(key, service)| {
-            service.spec.policy.hook.is_some()
-                && !service.spec.is_skipped_hook()
-                && self.versions.with(key, &service.spec).is_none()
-        });
-        match is_unfinished && self.versions.get(0).is_some() {
-            true => Some(self.versions.current(&self.marks)),
-            false => self.versions.previous(&self.marks),
-        }
-    }
-
     /// Changes of services after this time are no part of the newest version's deploy.
     pub(super) fn written_at(&self) -> Option<u64> {
         let last = self.secret.as_ref()?.item.updated;
@@ -144,7 +130,7 @@ impl Stored {
             versions,
             current,
             differing: self.differing(current),
-            can_roll_back: self.previous().is_some(),
+            can_roll_back: super::rollback::destination::of(self).is_some(),
             basis: self
                 .secret
                 .as_ref()

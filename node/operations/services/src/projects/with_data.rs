@@ -116,13 +116,12 @@ async fn plan(context: &Services, caller: &Caller, project: &ProjectKey) -> Answ
             });
         }
     }
-    let ([earlier, of_version, present], basis) =
-        rollback::undone(context, caller, project).await?;
-    let backups = before_update(&context.data, project, [&of_version, &present]).await?;
+    let undone = rollback::undone(context, caller, project).await?;
+    let revisions = [&undone.earlier[..], &undone.present];
     Ok(Plan {
-        backups,
-        earlier,
-        basis: Some(basis),
+        backups: before_update(&context.data, project, revisions).await?,
+        earlier: undone.earlier,
+        basis: Some(undone.basis),
     })
 }
 

@@ -76,6 +76,7 @@ pub(super) async fn write(
     let request = ReplaceRequest {
         stops: deployment.stops.clone(),
         former: deployment.orphans.clone(),
+        undoes: decided.undoes,
         orphans: Vec::from_iter(
             deployment
                 .orphans

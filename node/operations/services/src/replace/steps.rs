@@ -58,6 +58,9 @@ pub(crate) struct Replacement {
     orphans: TeardownRequest,
     #[serde(default)]
     removal: Option<Teardown>,
+    /// See [`ReplaceRequest::undoes`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    undoes: Option<u64>,
     #[serde(skip)]
     live: Live,
 }
@@ -285,6 +288,7 @@ impl Replacement {
                 ..TeardownRequest::default()
             },
             removal: None,
+            undoes: request.undoes,
             live: Live {
                 request: request.clone(),
                 units: units.to_vec(),
@@ -429,7 +433,9 @@ impl Replacement {
         match request.services.is_empty() {
             true => Ok(None),
             false => Ok(Some(
-                Teardown::plan(context, caller, request).await?.of_deploy(),
+                Teardown::plan(context, caller, request)
+                    .await?
+                    .of_deploy(self.undoes),
             )),
         }
     }

@@ -23,14 +23,62 @@ const FILE: &str = "image-tags.json";
 /// Number of tags in the table. The one that has not moved for the longest time gives way.
 const MAX_TAGS: usize = 1_000;
 
+/// Number of builds that are remembered for each tag. Besides the deployed one, there are those of one-off runs.
+const MAX_BUILDS: usize = 4;
+
 /// What lookups have seen of a tag.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 struct Sighting {
+    /// Empty if the engine lacks the tag.
     content: String,
     /// The time of the first lookup that found this content.
     since: u64,
     /// The content that the lookup before it found.
     previous: Option<String>,
+    /// The contents that other machines have built for this tag, oldest first. They arrive without it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    builds: Vec<Build>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Build {
+    content: String,
+    /// Whether the tag has moved here since the build came.
+    is_overtaken: bool,
+}
+
+impl Sighting {
+    fn move_to(&mut self, content: String, now: u64) {
+        self.previous = Some(std::mem::replace(&mut self.content, content));
+        self.since = now;
+        for build in &mut self.builds {
+            build.is_overtaken = true;
+        }
+    }
+
+    fn add_build(&mut self, content: &str) {
+        self.previous.take_if(|previous| previous == content);
+        self.builds.retain(|build| build.content != content);
+        self.builds.push(Build {
+            content: content.to_owned(),
+            is_overtaken: false,
+        });
+        if self.builds.len() > MAX_BUILDS {
+            self.builds.remove(0);
+        }
+    }
+
+    /// Whether the tag stood for this content before it got its present one.
+    fn follows(&self, content: &str) -> bool {
+        let mut overtaken = self.builds.iter().filter(|build| build.is_overtaken);
+        self.previous.as_deref() == Some(content) || overtaken.any(|build| build.content == content)
+    }
+}
+
+fn now() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    u64::try_from(now.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }
 
 #[derive(Debug)]
@@ -43,22 +91,23 @@ impl Sightings {
 
     /// Records what a tag names now.
     pub(super) async fn note(&self, tag: &str, image: &Image) {
-        let (Some(key), Some(content)) = (key(tag), image.content()) else {
+        let Some(content) = image.content() else {
             return;
         };
-        let previous = self.of(tag).map(|seen| seen.content);
-        if previous.as_ref() == Some(&content) {
-            return;
+        if self.of(tag).is_none_or(|seen| seen.content != content) {
+            self.change(tag, |seen| seen.move_to(content, now())).await;
         }
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        let since = u64::try_from(now.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
-        let seen = Sighting {
-            content,
-            since,
-            previous,
+    }
+
+    async fn change(&self, tag: &str, change: impl FnOnce(&mut Sighting)) {
+        let Some(key) = key(tag) else {
+            return;
         };
         let change = |all: &mut BTreeMap<String, Sighting>| {
-            all.insert(key, seen);
+            change(all.entry(key).or_insert_with(|| Sighting {
+                since: now(),
+                ..Sighting::default()
+            }));
             let oldest = all.iter().min_by_key(|(_, seen)| seen.since);
             if let Some(oldest) = oldest.map(|(key, _)| key.clone())
                 && all.len() > MAX_TAGS
@@ -120,9 +169,18 @@ impl DockerRuntime {
                     && !ImageRef::is_same_tag(other, &tag)
             }),
             seen_since: seen.as_ref().map(|seen| seen.since),
-            follows_running: content.is_some() && seen.is_some_and(|seen| seen.previous == content),
+            follows_running: seen
+                .zip(content)
+                .is_some_and(|(seen, content)| seen.follows(&content)),
             running_created: there.and_then(|there| times(&there).created),
         })
+    }
+
+    /// Records that a build of a tag is to run, whatever the tag names here. A lookup of the tag must come first.
+    pub(crate) async fn note_build(&self, tag: &str, content: &str) {
+        let sightings = &self.inner.images.sightings;
+        let add = |seen: &mut Sighting| seen.add_build(content);
+        sightings.change(&with_tag(tag), add).await;
     }
 
     /// Pulls a tag as `docker pull` does, with the namespace's login.
@@ -146,5 +204,26 @@ impl DockerRuntime {
         };
         let tagged = engine.client.tag_image(pulled.id(), Some(options)).await;
         tagged.map_err(|error| Refusal::from(&error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pull_follows_only_the_builds_that_came_before_it() {
+        let mut seen = Sighting::default();
+        seen.add_build("deployed");
+        seen.add_build("one-off");
+        assert!(!seen.follows("deployed"));
+        for pulled in ["first", "second"] {
+            seen.move_to(pulled.to_owned(), 1);
+            assert!(seen.follows("deployed"));
+        }
+        seen.add_build("later");
+        assert!(!seen.follows("later"));
+        seen.add_build("deployed");
+        assert!(!seen.follows("deployed"), "the user has built it again");
     }
 }

@@ -10,7 +10,7 @@ use dunlin_state::desired::Aspect;
 use dunlin_state::model::{ProjectKey, ServiceKey};
 use dunlin_state::windows::in_words;
 
-use super::{nothing, passwords, rollbacks};
+use super::{destination, nothing, passwords};
 use crate::Services;
 use crate::projects::stored::Stored;
 
@@ -108,30 +108,31 @@ impl Outlook {
         project: &ProjectKey,
     ) -> Answer<Self> {
         let stored = Stored::read(context, project).await?;
-        let previous = stored.previous().ok_or_else(|| nothing(project))?;
-        let version = rollbacks(&stored, previous, caller).0;
-        let files = stored.versions.get(version);
-        let files = files.ok_or_else(|| nothing(project))?;
-        let earlier = stored.versions.services(version);
+        let earlier = destination::of(&stored).ok_or_else(|| nothing(project))?;
+        let marks = &earlier.services.marks;
         let mut returns = Vec::new();
-        for key in stored.versions.differing(version, &stored.marks) {
-            if earlier.contains(&key) {
+        for (key, _) in destination::differing(&stored, &earlier) {
+            if marks.contains_key(key) {
                 returns.push(format!("{key} returns to its earlier version"));
             } else if !key.is_one_off() {
                 returns.push(format!("{key} is removed; its volumes stay"));
             }
         }
-        let gone = earlier
-            .iter()
-            .filter(|key| !stored.services.contains_key(key));
+        let gone = marks
+            .keys()
+            .filter(|key| !stored.services.contains_key(key) && !key.is_one_off());
         returns.extend(gone.map(|key| format!("{key} comes back")));
-        let at = stored.versions.deployed_at(version).filter(|at| *at > 0);
+        let at = stored.versions.deployed_at(earlier.version);
+        let at = at.filter(|at| *at > 0);
         let when = at.map_or_else(|| "the deploy before".to_owned(), in_words);
         returns.push(format!("the files, secrets and configs of {when} return"));
-        let changed = Box::pin(passwords::changed(context, caller, &stored, files)).await?;
+        let changed = Box::pin(passwords::changed(context, caller, &stored, &earlier)).await?;
         Ok(Self {
             returns,
-            passwords: changed.iter().map(|one| one.place.to_string()).collect(),
+            passwords: changed
+                .iter()
+                .map(|one| one.rotation.place.to_string())
+                .collect(),
             basis: stored.history().basis,
         })
     }

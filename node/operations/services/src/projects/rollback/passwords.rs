@@ -2,34 +2,40 @@
 
 use dunlin_api::{ErrorBody, ErrorCode};
 use dunlin_base::{Answer, Caller, Failure};
-use dunlin_core::engine::Engine;
-use dunlin_deploy::{Kept, mark};
+use dunlin_deploy::{Earlier, Kept};
 use dunlin_state::model::passwords::{Rotation, rotations};
 use dunlin_state::model::{ItemKind, RiskKind, ServiceSpec};
 
+use super::{destination, nothing};
 use crate::Services;
 use crate::projects::configs::stored_items;
 use crate::projects::stored::Stored;
-use crate::rollouts::past_specs;
 
-/// The passwords of variables, commands and secrets that differ between `version` and the present.
+pub(super) struct Changed {
+    pub(super) rotation: Rotation,
+    /// Whether the earlier password is one of the files that return.
+    is_in_files: bool,
+}
+
+/// The passwords of variables, commands and secrets that differ between the earlier state and the present.
 pub(super) async fn changed(
     context: &Services,
     caller: &Caller,
     stored: &Stored,
-    version: &Kept,
-) -> Answer<Vec<Rotation>> {
+    earlier: &Earlier,
+) -> Answer<Vec<Changed>> {
     let mut all = Vec::new();
-    for (key, service) in &stored.services {
-        let asked = key.clone();
-        let past = move |engine: &Engine| past_specs(engine.history(&asked));
-        let past = context.engine.ask(past).await?;
-        let previous = service.rollout.last_update().previous.iter();
-        let mut specs = past.iter().rev().chain(previous.map(|one| &*one.spec));
-        if let Some(earlier) = specs.find(|spec| version.had(key, &mark(spec))) {
-            all.extend(rotations(earlier, &service.spec));
-        }
+    let apart = destination::apart(stored, earlier);
+    for (key, spec) in destination::specs(context, stored, earlier).await? {
+        let present = stored.services.get(&key).into_iter();
+        let found = present.flat_map(|present| rotations(&spec, &present.spec));
+        all.extend(found.map(|rotation| Changed {
+            rotation,
+            is_in_files: !apart.contains(&key),
+        }));
     }
+    let version = stored.versions.get(earlier.version);
+    let version = version.ok_or_else(|| nothing(&stored.project))?;
     let mut services = stored.services.values();
     // The Secrets of manifests have their own rules.
     if services.any(|service| !service.spec.secrets.is_empty()) && !stored.has_objects() {
@@ -40,7 +46,11 @@ pub(super) async fn changed(
             if let Some(present) = context.vault.value(&secret.key).filter(|_| is_own) {
                 let name = secret.key.name();
                 let earlier = as_variable(name, &secret.value);
-                all.extend(rotations(&earlier, &as_variable(name, &present)));
+                let found = rotations(&earlier, &as_variable(name, &present));
+                all.extend(found.into_iter().map(|rotation| Changed {
+                    rotation,
+                    is_in_files: true,
+                }));
             }
         }
     }
@@ -61,16 +71,18 @@ pub(super) async fn keep(
     context: &Services,
     caller: &Caller,
     stored: &Stored,
+    earlier: &Earlier,
     files: &mut Kept,
 ) -> Answer<()> {
     let none = Kept::default();
     let present = stored.versions.get(0).unwrap_or(&none);
     let mut done: Vec<Rotation> = Vec::new();
-    for rotation in changed(context, caller, stored, files).await? {
+    for one in changed(context, caller, stored, earlier).await? {
+        let rotation = one.rotation;
         let is_same = |other: &Rotation| {
             other.earlier == rotation.earlier && other.present == rotation.present
         };
-        if !done.iter().any(is_same) && !files.rotate(&rotation, present) {
+        if !done.iter().any(is_same) && !files.rotate(&rotation, present) && one.is_in_files {
             let text = format!(
                 "cannot keep the password in {}, since no line of the earlier files has it",
                 rotation.place

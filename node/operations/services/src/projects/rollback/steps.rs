@@ -13,13 +13,13 @@ use dunlin_base::{Answer, Caller, Failure};
 use dunlin_core::data::backups::{RollbackRecord, RollbackState, open_rollback};
 use dunlin_core::engine::Engine;
 use dunlin_data::operations::backups::{Lines, restore_first};
-use dunlin_deploy::Kept;
+use dunlin_deploy::{Earlier, Found, Kept};
 use dunlin_state::desired::{Command, Desired};
 use dunlin_state::model::{ContentId, ProjectKey, Risk, RiskKind, UnfinishedOperation};
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedMutexGuard;
 
-use super::{nothing, passwords, rollbacks};
+use super::{destination, nothing, passwords};
 use crate::projects::configs::Restoration;
 use crate::projects::stored::{Stored, job, outdated};
 use crate::projects::{Terms, deploy, with_data};
@@ -40,13 +40,14 @@ pub(crate) struct Rollback {
     report: DeployReport,
 }
 
-/// Positions among the stored versions.
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 struct Target {
-    previous: usize,
-    /// The version that is restored. After two bad deploys it is older than the previous one.
+    /// The position of the version whose files are restored.
     version: usize,
-    /// The stored files in which the positions count.
+    /// Without these, the services are those of the version.
+    #[serde(default)]
+    services: Option<Found>,
+    /// The stored files in which the position counts.
     files: Option<ContentId>,
 }
 
@@ -122,7 +123,7 @@ impl Procedure for Rollback {
 
     async fn perform(&mut self, context: &Services, caller: &Caller, step: Step) -> Answer<()> {
         let caller = &caller.accepting(&self.accept, false).going_back();
-        self.phase = match (step, &mut self.data, self.target) {
+        self.phase = match (step, &mut self.data, self.target.clone()) {
             (Step::Phase(Phase::Revert), _, Some(target)) => {
                 Box::pin(self.revert(context, caller, target)).await?
             }
@@ -163,6 +164,7 @@ impl Procedure for Rollback {
         }
         let has_other_files = self
             .target
+            .as_ref()
             .is_some_and(|target| target.files != files_of(desired, &self.project));
         match self.phase {
             Phase::DeployFiles if has_other_files => self.phase = Phase::Start,
@@ -310,11 +312,12 @@ impl Rollback {
         if basis.is_some_and(|basis| basis != stored.history().basis) {
             return Err(outdated());
         }
-        let previous = stored.previous().ok_or_else(|| nothing(project))?;
-        let (version, commands) = rollbacks(&stored, previous, caller);
+        let earlier = destination::of(&stored).ok_or_else(|| nothing(project))?;
+        let commands = destination::rollbacks(&stored, &earlier, caller);
         // Other faults of the files need not keep the services from going back.
-        if let Ok(kept) = self.files(context, caller, &stored, version).await?
-            && let Ok(planned) = deploy_again(context, caller, (&stored, version), kept, true).await
+        if let Ok(kept) = self.files(context, caller, &stored, &earlier).await?
+            && let Ok(terms) = self.terms(context, &stored, &earlier).await
+            && let Ok(planned) = deploy_again(context, caller, project, &terms, kept, true).await
             && let Some(question) = planned.plan.and_then(|plan| plan.question)
             && !question.is_accepted(&caller.consent)
         {
@@ -340,8 +343,8 @@ impl Rollback {
             .map_err(Unanswered::from)?;
         Ok(Self {
             target: Some(Target {
-                previous,
-                version,
+                version: earlier.version,
+                services: Some(earlier.services),
                 files: files_of(&desired, project),
             }),
             report: DeployReport {
@@ -358,15 +361,23 @@ impl Rollback {
         context: &Services,
         caller: &Caller,
         stored: &Stored,
-        version: usize,
+        earlier: &Earlier,
     ) -> Answer<Result<Box<Kept>, &'static str>> {
-        let mut files = stored.files(version)?;
+        let mut files = stored.files(earlier.version)?;
         if let Ok(kept) = &mut files
             && self.keeps_passwords
         {
-            Box::pin(passwords::keep(context, caller, stored, kept)).await?;
+            Box::pin(passwords::keep(context, caller, stored, earlier, kept)).await?;
         }
         Ok(files)
+    }
+
+    async fn terms(&self, context: &Services, stored: &Stored, earlier: &Earlier) -> Answer<Terms> {
+        let restores = destination::restores(context, stored, earlier, self.keeps_passwords);
+        Ok(Terms {
+            restores: Some(restores.await?),
+            ..stored.terms()
+        })
     }
 
     /// The rollbacks of services, each after the command that keeps its passwords.
@@ -411,12 +422,14 @@ impl Rollback {
         }
     }
 
-    async fn stored(&self, context: &Services, target: Target) -> Answer<Stored> {
+    async fn stored(&self, context: &Services, target: Target) -> Answer<(Stored, Earlier)> {
         let stored = Stored::read(context, &self.project).await?;
-        match stored.terms().unchanged.map(|(.., content)| content) == target.files {
-            true => Ok(stored),
-            false => Err(outdated()),
+        if stored.terms().unchanged.map(|(.., content)| content) != target.files {
+            return Err(outdated());
         }
+        let mut earlier = stored.versions.whole(target.version).ok_or_else(outdated)?;
+        earlier.services = target.services.unwrap_or(earlier.services);
+        Ok((stored, earlier))
     }
 
     /// Writes the rollbacks of services, and in the same change the content that their replicas start with.
@@ -426,13 +439,15 @@ impl Rollback {
         caller: &Caller,
         target: Target,
     ) -> Answer<Phase> {
-        let stored = self.stored(context, target).await?;
-        let (_, commands) = rollbacks(&stored, target.previous, caller);
-        let commands = self.completed(&commands);
-        let restoration = match self.files(context, caller, &stored, target.version).await? {
+        let (stored, earlier) = self.stored(context, target).await?;
+        let commands = self.completed(&destination::rollbacks(&stored, &earlier, caller));
+        let mut restoration = match self.files(context, caller, &stored, &earlier).await? {
             Ok(kept) => Restoration::of_project(context, caller, &stored.versions, &kept).await?,
             Err(_) => Restoration::default(),
         };
+        let specs = destination::specs(context, &stored, &earlier).await?;
+        let apart = destination::apart(&stored, &earlier);
+        Box::pin(restoration.except(context, caller, &stored.versions, &specs, &apart)).await?;
         let write = |puts: Vec<Command>| {
             let all = [puts, commands.clone()].concat();
             async move { Ok(!all.is_empty() && context.engine.propose(caller, all).await?) }
@@ -451,11 +466,12 @@ impl Rollback {
         caller: &Caller,
         target: Target,
     ) -> Answer<Phase> {
-        let stored = self.stored(context, target).await?;
-        match self.files(context, caller, &stored, target.version).await? {
+        let (stored, earlier) = self.stored(context, target).await?;
+        match self.files(context, caller, &stored, &earlier).await? {
             Ok(kept) => {
+                let terms = self.terms(context, &stored, &earlier).await?;
                 let deployed =
-                    deploy_again(context, caller, (&stored, target.version), kept, false).await;
+                    deploy_again(context, caller, &self.project, &terms, kept, false).await;
                 let deployed =
                     deployed.map_err(|failure| half_done(failure, self.report.changed))?;
                 self.report.changed |= deployed.changed;
@@ -483,22 +499,19 @@ impl Rollback {
 async fn deploy_again(
     context: &Services,
     caller: &Caller,
-    (stored, version): (&Stored, usize),
+    project: &ProjectKey,
+    terms: &Terms,
     kept: Box<Kept>,
     dry_run: bool,
 ) -> Answer<DeployedProject> {
-    let terms = Terms {
-        restores: Some((version, stored.versions.services(version))),
-        ..stored.terms()
-    };
     let edit = ProjectEdit {
-        project: Some(stored.project.name.clone()),
-        namespace: Some(stored.project.namespace.clone()),
+        project: Some(project.name.clone()),
+        namespace: Some(project.namespace.clone()),
         remove_orphans: true,
         dry_run,
         ..ProjectEdit::default()
     };
-    deploy(context, caller, &job(Some(kept), edit), &terms)
+    deploy(context, caller, &job(Some(kept), edit), terms)
         .await?
         .deployed()
 }

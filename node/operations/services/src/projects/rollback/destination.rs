@@ -1,0 +1,206 @@
+//! Works out to which state the rollback of a project's last deploy returns.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dunlin_api::DeployService;
+use dunlin_base::views::rollouts::BY;
+use dunlin_base::{Answer, Caller};
+use dunlin_core::engine::Engine;
+use dunlin_deploy::{Earlier, Marks, mark};
+use dunlin_state::desired::{Command, RolloutChange, Service};
+use dunlin_state::model::{ServiceKey, ServiceSpec, passwords};
+
+use super::Restores;
+use crate::Services;
+use crate::projects::stored::Stored;
+use crate::rollouts::past_specs;
+
+/// What the deploy has found, apart from versions of services that have never worked. `None` if there is no earlier
+/// version.
+pub(in crate::projects) fn of(stored: &Stored) -> Option<Earlier> {
+    let versions = &stored.versions;
+    let mut earlier = if has_ended_at_hooks(stored) {
+        versions.whole(versions.current(&stored.marks))?
+    } else {
+        versions.before(0)?
+    };
+    // After two bad deploys in a row, the project returns to the last one that worked.
+    while never_worked(stored, &earlier).any(|(_, service)| has_failed(service)) {
+        match versions.before(earlier.version) {
+            Some(next) => earlier = next,
+            None => break,
+        }
+    }
+    // The deploy has mended these. The other services have worked beside their earlier replicas.
+    let mended: Marks = never_worked(stored, &earlier)
+        .filter_map(|(key, service)| Some((key.clone(), mark(last_working(service)?))))
+        .collect();
+    if !mended.is_empty() {
+        let found = &mut earlier.services;
+        found.images.retain(|key, _| !mended.contains_key(key));
+        found.marks.extend(mended);
+        earlier.version = versions.describing(&found.marks, earlier.version);
+    }
+    follow_files_with_hooks(stored, &mut earlier);
+    Some(earlier)
+}
+
+/// Such a deploy has stored no version.
+fn has_ended_at_hooks(stored: &Stored) -> bool {
+    stored.services.iter().any(|(key, service)| {
+        service.spec.policy.hook.is_some()
+            && !service.spec.is_skipped_hook()
+            && stored.versions.with(key, &service.spec).is_none()
+    })
+}
+
+/// A deploy writes its first hooks before it records the services.
+fn follow_files_with_hooks(stored: &Stored, earlier: &mut Earlier) {
+    let whole = stored.versions.whole(earlier.version).unwrap_or_default();
+    let found = &mut earlier.services;
+    for (key, service) in &stored.services {
+        if service.spec.policy.hook.is_some() {
+            found.images.remove(key);
+            match whole.services.marks.get(key) {
+                Some(mark) => found.marks.insert(key.clone(), mark.clone()),
+                None => found.marks.remove(key),
+            };
+        }
+    }
+}
+
+fn has_failed(service: &Service) -> bool {
+    let update = service.rollout.last_update();
+    update.is_rollback || update.failure().is_some()
+}
+
+/// The specification that the service had before its last update, or to which it has gone back.
+fn last_working(service: &Service) -> Option<&ServiceSpec> {
+    let update = service.rollout.last_update();
+    if update.is_rollback {
+        return Some(&service.spec);
+    }
+    Some(&update.previous.as_ref()?.spec)
+}
+
+/// The services whose last working version is older than the one that they had in this state.
+fn never_worked<'a>(
+    stored: &'a Stored,
+    earlier: &'a Earlier,
+) -> impl Iterator<Item = (&'a ServiceKey, &'a Service)> {
+    stored.services.iter().filter(|(key, service)| {
+        let Some(found) = earlier.services.marks.get(*key) else {
+            return false;
+        };
+        stored.marks.get(*key) != Some(found)
+            && last_working(service).map(mark).is_some_and(|working| {
+                working != *found && stored.versions.is_older(key, &working, found)
+            })
+    })
+}
+
+/// The present services that do not stay as they are.
+pub(super) fn differing<'a>(
+    stored: &'a Stored,
+    earlier: &'a Earlier,
+) -> impl Iterator<Item = (&'a ServiceKey, &'a Service)> {
+    let services = stored.services.iter();
+    services.filter(|(key, service)| !earlier.services.has(key, &service.spec))
+}
+
+/// The commands for the services that return to the version before their last update.
+pub(super) fn rollbacks(stored: &Stored, earlier: &Earlier, caller: &Caller) -> Vec<Command> {
+    let returning = differing(stored, earlier).filter(|(key, service)| {
+        let update = service.rollout.last_update();
+        let previous = update.previous.as_ref().filter(|_| !update.is_rollback);
+        previous.is_some_and(|previous| earlier.services.has(key, &previous.spec))
+    });
+    let undo = |(key, service): (&ServiceKey, &Service)| Command::Rollout {
+        service: key.clone(),
+        revision: Some(service.revision.clone()),
+        change: RolloutChange::Undo {
+            reason: Some(format!("{BY}{}", caller.author())),
+        },
+    };
+    returning.map(undo).collect()
+}
+
+/// The specifications of the earlier state, as far as the cluster still has them.
+pub(super) async fn specs(
+    context: &Services,
+    stored: &Stored,
+    earlier: &Earlier,
+) -> Answer<BTreeMap<ServiceKey, ServiceSpec>> {
+    let found = earlier.services.clone();
+    let project = stored.project.clone();
+    let find = move |engine: &Engine| {
+        let own = found.marks.keys();
+        let own = own.filter(|key| !key.is_one_off() && !key.is_instance());
+        let specs = own.filter_map(|key| {
+            // A client may have written the record.
+            let is_it = |spec: &ServiceSpec| project.has(key, spec) && found.has(key, spec);
+            let service = engine.desired().services.get(key);
+            let at_hand = service.into_iter().flat_map(|service| {
+                let previous = service.rollout.last_update().previous.iter();
+                [&service.spec]
+                    .into_iter()
+                    .chain(previous.map(|one| &one.spec))
+            });
+            let at_hand = at_hand.map(AsRef::as_ref).find(|spec| is_it(spec)).cloned();
+            let spec =
+                at_hand.or_else(|| past_specs(engine.history(key)).into_iter().rfind(is_it))?;
+            Some((key.clone(), spec))
+        });
+        specs.collect()
+    };
+    Ok(context.engine.ask(find).await?)
+}
+
+/// The services that were not as the earlier files describe them.
+pub(super) fn apart(stored: &Stored, earlier: &Earlier) -> BTreeSet<ServiceKey> {
+    let files = stored.versions.get(earlier.version);
+    let marks = earlier.services.marks.iter();
+    let apart = marks.filter(|(key, mark)| !files.is_some_and(|files| files.gave(key, mark)));
+    apart.map(|(key, _)| key.clone()).collect()
+}
+
+/// The terms for the deploy of the earlier files.
+pub(super) async fn restores(
+    context: &Services,
+    stored: &Stored,
+    earlier: &Earlier,
+    keeps_passwords: bool,
+) -> Answer<Restores> {
+    let mut specs = specs(context, stored, earlier).await?;
+    // Files with other passwords give other specifications on purpose, and so do manifests whose Secrets stay.
+    if keeps_passwords || stored.has_objects() {
+        let apart = apart(stored, earlier);
+        specs.retain(|key, _| apart.contains(key) || !stored.services.contains_key(key));
+    }
+    let mut scales = BTreeMap::new();
+    if specs.keys().any(|key| !stored.services.contains_key(key)) {
+        let removed = context.engine.ask(Engine::removed).await?.services;
+        scales.extend(removed.into_iter().map(|one| (one.service, one.replicas)));
+    }
+    let mut exact = BTreeMap::new();
+    for (key, mut spec) in specs {
+        if let Some(present) = stored.services.get(&key).filter(|_| keeps_passwords) {
+            passwords::keep(&mut spec, &present.spec);
+        }
+        let service = DeployService {
+            service: key.clone(),
+            spec,
+            replicas: scales.get(&key).copied(),
+            canary: None,
+            stopped: false,
+            runs_on: false,
+        };
+        exact.insert(key, service);
+    }
+    Ok(Restores {
+        version: earlier.version,
+        undoes: stored.versions.deployed_at(0),
+        services: earlier.services.clone(),
+        exact,
+    })
+}
