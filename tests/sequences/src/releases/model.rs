@@ -310,7 +310,7 @@ impl Model {
             self.history.clear();
         } else if !is_unchanged {
             self.history.push(Operation::Deploy {
-                before: self.serving(),
+                before: self.serving(result),
                 recorded: self.recorded.clone(),
                 has_failed,
             });
@@ -325,11 +325,12 @@ impl Model {
     }
 
     /// The running release, but with the last working version of each service whose update has never worked.
-    fn serving(&self) -> Release {
+    /// A service that has only waited works once the `next` release lets it start.
+    fn serving(&self, next: &Release) -> Release {
         let migration_fails = self.running.get(MIGRATE).is_some_and(|job| job.crashes);
         let mut release = self.running.clone();
         for (name, service) in &mut release {
-            let waits = name == WEB && migration_fails;
+            let waits = name == WEB && migration_fails && next.get(name) != Some(service);
             if let Some(working) = self.proven.get(name).filter(|_| service.crashes || waits) {
                 service.clone_from(working);
             }

@@ -55,6 +55,9 @@ pub struct Found {
     /// The end of the digest of each image that the deploy has replaced, since a mark has only the tag.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub images: BTreeMap<ServiceKey, String>,
+    /// The jobs whose run had failed.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub failed: BTreeSet<ServiceKey>,
 }
 
 impl Found {
@@ -124,6 +127,7 @@ impl Version {
         for known in known {
             let key = &known.service;
             found.marks.insert(key.clone(), mark(&known.spec));
+            found.failed.extend(known.has_failed.then(|| key.clone()));
             let new = request.services.iter().find(|new| new.service == *key);
             if new.is_some_and(|new| new.spec.image != known.spec.image)
                 && let Some(digest) = Found::digest(&known.spec)

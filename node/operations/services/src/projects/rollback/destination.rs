@@ -8,7 +8,7 @@ use dunlin_base::{Answer, Caller};
 use dunlin_core::engine::Engine;
 use dunlin_deploy::{Earlier, Marks, mark};
 use dunlin_state::desired::{Command, RolloutChange, Service};
-use dunlin_state::model::{ServiceKey, ServiceSpec, passwords};
+use dunlin_state::model::{ServiceKey, ServiceSpec};
 
 use super::Restores;
 use crate::Services;
@@ -24,17 +24,15 @@ pub(in crate::projects) fn of(stored: &Stored) -> Option<Earlier> {
     } else {
         versions.before(0)?
     };
+    let mut mended = never_worked(stored, &earlier);
     // After two bad deploys in a row, the project returns to the last one that worked.
-    while never_worked(stored, &earlier).any(|(_, service)| has_failed(service)) {
-        match versions.before(earlier.version) {
-            Some(next) => earlier = next,
-            None => break,
-        }
+    while mended.keys().any(|key| has_failed(&stored.services[key]))
+        && let Some(next) = versions.before(earlier.version)
+    {
+        earlier = next;
+        mended = never_worked(stored, &earlier);
     }
     // The deploy has mended these. The other services have worked beside their earlier replicas.
-    let mended: Marks = never_worked(stored, &earlier)
-        .filter_map(|(key, service)| Some((key.clone(), mark(last_working(service)?))))
-        .collect();
     if !mended.is_empty() {
         let found = &mut earlier.services;
         found.images.retain(|key, _| !mended.contains_key(key));
@@ -71,7 +69,7 @@ fn follow_files_with_hooks(stored: &Stored, earlier: &mut Earlier) {
 
 fn has_failed(service: &Service) -> bool {
     let update = service.rollout.last_update();
-    update.is_rollback || update.failure().is_some()
+    update.is_rollback || update.failure().is_some() || service.has_failed()
 }
 
 /// The specification that the service had before its last update, or to which it has gone back.
@@ -83,20 +81,30 @@ fn last_working(service: &Service) -> Option<&ServiceSpec> {
     Some(&update.previous.as_ref()?.spec)
 }
 
-/// The services whose last working version is older than the one that they had in this state.
-fn never_worked<'a>(
-    stored: &'a Stored,
-    earlier: &'a Earlier,
-) -> impl Iterator<Item = (&'a ServiceKey, &'a Service)> {
-    stored.services.iter().filter(|(key, service)| {
-        let Some(found) = earlier.services.marks.get(*key) else {
-            return false;
+/// The services that have left a version of this state that never worked, each with the mark of the last that did.
+fn never_worked(stored: &Stored, earlier: &Earlier) -> Marks {
+    let all = stored.services.iter().filter_map(|(key, service)| {
+        let found = earlier.services.marks.get(key)?;
+        if stored.marks.get(key) == Some(found) {
+            return None;
+        }
+        let working = if earlier.services.failed.contains(key) {
+            before_failures(stored, earlier, key)?
+        } else {
+            mark(last_working(service)?)
         };
-        stored.marks.get(*key) != Some(found)
-            && last_working(service).map(mark).is_some_and(|working| {
-                working != *found && stored.versions.is_older(key, &working, found)
-            })
-    })
+        let is_older = stored.versions.is_older(key, &working, found);
+        is_older.then(|| (key.clone(), working))
+    });
+    all.collect()
+}
+
+/// The mark that a job had before the deploys in which its run failed.
+fn before_failures(stored: &Stored, earlier: &Earlier, job: &ServiceKey) -> Option<String> {
+    let before = |state: &Earlier| stored.versions.before(state.version);
+    let mut states = std::iter::successors(before(earlier), before);
+    let mut found = states.find(|state| !state.services.failed.contains(job))?;
+    found.services.marks.remove(job)
 }
 
 /// The present services that do not stay as they are.
@@ -183,10 +191,7 @@ pub(super) async fn restores(
         scales.extend(removed.into_iter().map(|one| (one.service, one.replicas)));
     }
     let mut exact = BTreeMap::new();
-    for (key, mut spec) in specs {
-        if let Some(present) = stored.services.get(&key).filter(|_| keeps_passwords) {
-            passwords::keep(&mut spec, &present.spec);
-        }
+    for (key, spec) in specs {
         let service = DeployService {
             service: key.clone(),
             spec,
@@ -202,5 +207,6 @@ pub(super) async fn restores(
         undoes: stored.versions.deployed_at(0),
         services: earlier.services.clone(),
         exact,
+        keeps_passwords,
     })
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_api::{DeployService, Snapshot};
 use dunlin_compose::ProjectItem;
 use dunlin_deploy::{Found, mark};
-use dunlin_state::model::{ItemKind, ServiceKey, ServiceSpec};
+use dunlin_state::model::{ItemKind, ServiceKey, ServiceSpec, passwords};
 
 use crate::projects::configs::uses;
 use crate::projects::planner::Outcome;
@@ -19,6 +19,7 @@ pub(crate) struct Restores {
     pub(super) services: Found,
     /// The specifications that count, if the files give other ones or none.
     pub(super) exact: BTreeMap<ServiceKey, DeployService>,
+    pub(super) keeps_passwords: bool,
 }
 
 impl Restores {
@@ -30,6 +31,12 @@ impl Restores {
         deployment.warnings.clear();
         deployment.hooks = None;
         let services = &mut deployment.request.services;
+        // After a failed deploy, one variable of the files may stand for two present passwords.
+        for one in services.iter_mut().filter(|_| self.keeps_passwords) {
+            if let Some(present) = snapshot.service(&one.service) {
+                passwords::keep(&mut one.spec, &present.spec);
+            }
+        }
         dunlin_deploy::skip_hooks(services, snapshot);
         dunlin_deploy::reruns::cancel(services, snapshot);
         deployment
