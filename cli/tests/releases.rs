@@ -128,6 +128,22 @@ fn a_crash_takes_the_release_back_and_leaves_the_database() {
 }
 
 #[test]
+fn the_rollback_of_the_next_deploy_leaves_the_database_as_it_found_it() {
+    let shop = Shop::new(false, "");
+    shop.run(2, "deploy").expect(1, &[]);
+    shop.run(3, "deploy").expect(0, &[]);
+    shop.node.ask(&["rollback", "shop"]).expect(0, &[]);
+    assert_eq!(shop.releases(), [1, 1, 1, 2]);
+    shop.node.ask(&["restart", "shop/worker"]).expect(0, &[]);
+    until("the worker has the config of its own release", || {
+        shop.last_line("shop/worker")
+            .ends_with("worker 1 setting-1")
+    });
+    shop.node.ask(&["rollback", "shop"]).expect(0, &[]);
+    assert_eq!(shop.releases(), [1; 4]);
+}
+
+#[test]
 fn a_detached_deploy_goes_back_too_and_compose_up_does_not() {
     let shop = Shop::new(false, "");
     shop.run(2, "deploy --detach").expect(0, &[]);

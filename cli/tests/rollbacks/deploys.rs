@@ -24,6 +24,22 @@ fn each_rollback_undoes_one_deploy_with_its_orphans() {
 }
 
 #[test]
+fn a_deploy_that_brings_a_removed_service_back_is_undone_before_the_removal() {
+    for version in ["1", "2"] {
+        let shop = Shop::new();
+        deploy_both(&shop, "web", "1");
+        shop.run("rm shop/web").expect(0, &[]);
+        deploy_both(&shop, "web", version);
+        shop.run("rollback shop")
+            .expect(0, &["shop/web is removed"]);
+        until("the removal", || shop.services() == "worker");
+        shop.run("rollback shop")
+            .expect(0, &["shop/web comes back"]);
+        assert_eq!(shop.versions(&["web", "worker"]), "1 1");
+    }
+}
+
+#[test]
 fn the_same_files_from_another_checkout_are_no_deploy_of_their_own() {
     let mut shop = Shop::new();
     for version in ["1", "2", "2"] {

@@ -118,6 +118,17 @@ def test_pulled_tag(engine: str) -> None:
     shop.write(web={"image": TAG, "environment": {"UNRELATED": "1"}})
     shop.deploys(a, "", "2")
 
+    # The files do not change for this service, and its tag stays the same.
+    shop.publish("4")
+    unchanged: dict[str, object] = {"image": TAG, "environment": {"UNRELATED": "1"}}
+    shop.write(web=unchanged, other={"image": IMAGE, "command": ["true"], "x-dunlin": {"job": {}}})
+    shop.deploys(a, "--pull missing", "2")
+    shop.write(web=unchanged, other={"image": IMAGE, "command": ["echo"], "x-dunlin": {"job": {}}})
+    shop.dunlin(a, "compose pull web")
+    shop.deploys(a, "", "4")
+    a.ask("rollback", "shop")
+    assert a.ask("-n", "shop", "exec", "web", "cat", "/version") == "2"
+
     # The last build comes from the cache, and so was created before the image that runs.
     for version in "own", "later", "own":
         shop.build(b, version)

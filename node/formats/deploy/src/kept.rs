@@ -2,6 +2,7 @@
 //! again with the same meaning.
 
 mod edit;
+mod found;
 mod objects;
 mod passwords;
 mod secrets;
@@ -26,8 +27,9 @@ use crate::ownership::checkouts;
 use crate::{Built, Facts, FileRecord, Listing, OnDisk, Options, PROJECT_LABEL};
 
 pub use edit::Editable;
+pub use found::{Earlier, Found};
 pub use secrets::KeptSecret;
-pub use versions::{Earlier, Found, Marks, Versions, mark};
+pub use versions::{Marks, Versions, mark};
 
 /// Limit in bytes for all files, uncompressed.
 const MAX_BYTES: u64 = 4 << 20;

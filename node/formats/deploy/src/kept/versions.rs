@@ -14,7 +14,7 @@ use dunlin_state::model::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{File, Kept, KeptSecret};
+use super::{Earlier, File, Found, Kept, KeptSecret};
 
 const MAX_VERSIONS: usize = 6;
 
@@ -44,46 +44,6 @@ pub fn mark(spec: &ServiceSpec) -> String {
     let mut mark = revision_of(&spec);
     mark.truncate(10);
     mark
-}
-
-/// The services of a project as a deploy has found them. They need not be those of one version: a failed deploy may
-/// have gone back in part, and commands may have changed or removed some.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Found {
-    pub marks: Marks,
-    /// The end of the digest of each image that the deploy has replaced, since a mark has only the tag.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub images: BTreeMap<ServiceKey, String>,
-    /// The jobs whose run had failed.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub failed: BTreeSet<ServiceKey>,
-}
-
-impl Found {
-    const DIGITS: usize = 12;
-
-    fn digest(spec: &ServiceSpec) -> Option<&str> {
-        let digest = ImageRef::new(&spec.image).digest?;
-        digest.get(digest.len().saturating_sub(Self::DIGITS)..)
-    }
-
-    pub fn has(&self, service: &ServiceKey, spec: &ServiceSpec) -> bool {
-        self.marks.get(service) == Some(&mark(spec)) && self.has_image(service, spec)
-    }
-
-    pub fn has_image(&self, service: &ServiceKey, spec: &ServiceSpec) -> bool {
-        let recorded = self.images.get(service);
-        recorded.is_none_or(|digest| Self::digest(spec) == Some(digest))
-    }
-}
-
-/// A state to which a project can return.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Earlier {
-    /// The position of the version whose files it had.
-    pub version: usize,
-    pub services: Found,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -119,22 +79,7 @@ pub(super) struct Version {
 
 impl Version {
     pub(super) fn of(project: &ProjectKey, request: &DeployRequest, snapshot: &Snapshot) -> Self {
-        let known = snapshot
-            .services
-            .iter()
-            .filter(|known| project.has(&known.service, &known.spec));
-        let mut found = Found::default();
-        for known in known {
-            let key = &known.service;
-            found.marks.insert(key.clone(), mark(&known.spec));
-            found.failed.extend(known.has_failed.then(|| key.clone()));
-            let new = request.services.iter().find(|new| new.service == *key);
-            if new.is_some_and(|new| new.spec.image != known.spec.image)
-                && let Some(digest) = Found::digest(&known.spec)
-            {
-                found.images.insert(key.clone(), digest.to_owned());
-            }
-        }
+        let found = Found::by(request, project, snapshot);
         let mut replaces = found.marks.clone();
         let mut marks = replaces.clone();
         marks.extend(
@@ -442,14 +387,19 @@ impl Versions {
     }
 
     /// Adds the packed files of a deploy, and packs as many versions as fit. `restored` is the version that a rollback
-    /// has deployed again. `None` if the files have to be stored by themselves.
+    /// has deployed again, and `failed` has the services that the deploy finds failed. `None` if the files have to be stored by themselves.
     pub fn add(
         mut self,
         packed: &[u8],
         (at, author): (u64, String),
         restored: Option<usize>,
+        mut failed: BTreeSet<ServiceKey>,
     ) -> Option<Vec<u8>> {
         let mut new = Kept::unpack(packed).filter(|new| !new.version.marks.is_empty())?;
+        if let Some(found) = &mut new.version.found {
+            failed.retain(|key| found.marks.contains_key(key));
+            found.failed = failed;
+        }
         let replaces = std::mem::take(&mut new.version.replaces);
         let is_same = |old: &Kept| old.has_files_of(&new) && new.version.repeats(&old.version);
         if restored.is_none()

@@ -7,6 +7,7 @@ use dunlin_api::{
     ProjectSummary, StoredFiles, StoredObjects, op,
 };
 use dunlin_base::clock::wall_millis;
+use dunlin_base::views::rollouts;
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
 use dunlin_deploy::{Kept, Marks, Versions, mark};
@@ -186,21 +187,24 @@ pub(crate) async fn with_earlier(
         .and_then(|secret| secret.value)
         .unwrap_or_default();
     let mut author = caller.author();
-    let items = context
-        .engine
-        .ask(|engine| engine.desired().items.clone())
-        .await?;
+    let desired = context.engine.ask(|engine| engine.desired().clone());
+    let desired = desired.await?;
     let (vault, namespace) = (context.vault.clone(), key.namespace().to_owned());
     let packing = move || {
         // A client has packed the files, and may name any secret in them.
         let packed = Kept::with_values(packed, |name, content| {
-            let known = items
+            let known = desired
+                .items
                 .secrets
                 .get(name)
                 .filter(|_| name.namespace() == namespace)?;
             (known.content == content && known.labels.contains_key(Keys::LABEL))
                 .then(|| vault.value(name))?
         });
+        let failed = desired.services.iter().filter(|(_, service)| {
+            service.has_failed() || rollouts::has_failed(service) && !service.rollout.is_rollback
+        });
+        let failed = failed.map(|(key, _)| key.clone()).collect();
         let versions = Versions::unpack(&stored);
         // The version keeps the name of its commit.
         if let Some(old) = restored
@@ -213,7 +217,7 @@ pub(crate) async fn with_earlier(
             );
         }
         versions
-            .add(&packed, (wall_millis(), author), restored)
+            .add(&packed, (wall_millis(), author), restored, failed)
             .unwrap_or(packed)
     };
     tokio::task::spawn_blocking(packing).await.map_err(broken)

@@ -88,23 +88,23 @@ fn never_worked(stored: &Stored, earlier: &Earlier) -> Marks {
         if stored.marks.get(key) == Some(found) {
             return None;
         }
-        let working = if earlier.services.failed.contains(key) {
-            before_failures(stored, earlier, key)?
-        } else {
-            mark(last_working(service)?)
-        };
+        if earlier.services.failed.contains(key) {
+            return Some((key.clone(), before_failures(stored, earlier, key)?));
+        }
+        // It may have only waited, as for a migration that failed.
+        let working = mark(last_working(service)?);
         let is_older = stored.versions.is_older(key, &working, found);
         is_older.then(|| (key.clone(), working))
     });
     all.collect()
 }
 
-/// The mark that a job had before the deploys in which its run failed.
-fn before_failures(stored: &Stored, earlier: &Earlier, job: &ServiceKey) -> Option<String> {
+/// The mark that a service had before the deploys in which it failed.
+fn before_failures(stored: &Stored, earlier: &Earlier, key: &ServiceKey) -> Option<String> {
     let before = |state: &Earlier| stored.versions.before(state.version);
     let mut states = std::iter::successors(before(earlier), before);
-    let mut found = states.find(|state| !state.services.failed.contains(job))?;
-    found.services.marks.remove(job)
+    let mut found = states.find(|state| !state.services.failed.contains(key))?;
+    found.services.marks.remove(key)
 }
 
 /// The present services that do not stay as they are.
