@@ -169,6 +169,17 @@ fn a_migration_pauses_the_release() {
 }
 
 #[test]
+fn one_rollback_undoes_two_failed_deploys() {
+    let mut shop = Shop::new(true, "");
+    shop.run(2, "deploy").expect(1, &[]);
+    shop.file = shop.file.replace("RELEASE != 2", "RELEASE != 3");
+    shop.file = shop.file.replace("MONITOR", "1m");
+    shop.run(3, "deploy").expect(1, &[]);
+    shop.node.ask(&["rollback", "shop"]).expect(0, &[]);
+    assert_eq!(shop.releases(), [1; 4]);
+}
+
+#[test]
 fn a_written_rollback_follows_a_migration_without_repeating_it() {
     let shop = Shop::new(true, "failure_action: rollback");
     let said = ["migrate keeps the new version: going back would run it again"];

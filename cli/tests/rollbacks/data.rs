@@ -90,6 +90,29 @@ fn a_rollback_with_data_brings_back_the_version_with_its_rows_and_password() {
 }
 
 #[test]
+fn a_restore_is_undone_after_the_next_deploy_has_gone_back_with_its_data() {
+    let shop = restored(database("data"));
+    let mut db = database("data");
+    for version in ["3", "4"] {
+        db["environment"]["VERSION"] = json!(version);
+        let file = json!({
+            "x-dunlin": {"backup_before_update": true},
+            "services": {"db": db, "files": database("data2")},
+            "volumes": {"data": {}, "data2": {}},
+        });
+        shop.deploy_file(&file, "").expect(0, &[]);
+        shop.fill("data", version);
+        shop.run("rollback shop --data")
+            .expect(0, &["Undoing the deploy"]);
+        assert_eq!(shop.rows("data"), "saved");
+    }
+    shop.run("rollback shop --data")
+        .expect(0, &["Undoing the restore"]);
+    assert_eq!([shop.rows("data"), shop.rows("data2")], ["live"; 2]);
+    assert_eq!(shop.versions(&["db"]), "2");
+}
+
+#[test]
 fn the_next_daemon_finishes_an_interrupted_rollback() {
     let signals = tempfile::tempdir().expect("a folder");
     let path = |name| signals.path().join(name);

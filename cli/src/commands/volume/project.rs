@@ -88,7 +88,7 @@ async fn announce(
         let names = names.join(", ");
         context
             .out
-            .note(format!("{to} is stopped for the exchange: {names}"))?;
+            .note(format!("the exchange will stop {to} for a moment: {names}"))?;
     }
     Ok(())
 }
@@ -147,6 +147,14 @@ pub(super) async fn import(
         return Err(Failure::usage(text));
     }
     let to = find(&args.volume, context).await?;
+    let projects = context.client.projects().await?.projects;
+    if args.volume.contains('/') && projects.iter().all(|one| one.project != to) {
+        let text = format!(
+            "this is the archive of a whole project, and '{}' is none: name a deployed project",
+            args.volume
+        );
+        return Err(Failure::usage(text));
+    }
     let order = DataImportOrder { force: args.force };
     let (mut input, output) = context.client.import_data(&to, &order).await?;
     let report: DataCopyReport =

@@ -189,6 +189,23 @@ pub fn for_stopped_volume(
     )))
 }
 
+/// The data that was replaced at this time, whatever has replaced the volume's data since.
+pub fn for_replacement(
+    engine: &Engine,
+    volume: &VolumeId,
+    at: u64,
+    kept: &[Kept],
+) -> Result<Option<Kept>, VolumeError> {
+    let is_it = |data: &KeptData| {
+        data.volume == *volume && data.at == at && data.kind == CopyKind::Replaced
+    };
+    let Some((node, data)) = kept.iter().find(|(_, data)| is_it(data)) else {
+        return Ok(None);
+    };
+    let id = copies::kept(engine.cluster(), *node, data).copy.id;
+    for_stopped_volume(engine, volume, Some(&id), kept)
+}
+
 fn last<'a>(volume: &VolumeId, all: &'a [NodeCopy]) -> Result<Option<&'a NodeCopy>, VolumeError> {
     let of = |kinds: &'static [CopyKind]| {
         all.iter()

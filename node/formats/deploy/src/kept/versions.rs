@@ -75,6 +75,9 @@ pub(super) struct Version {
     author: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_undone: bool,
+    /// When a rollback of the project undid it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    undone_at: Option<u64>,
 }
 
 impl Version {
@@ -114,8 +117,12 @@ impl Version {
         self.last = stay;
         self.last
             .retain(|key, mark| self.marks.get(key) != Some(mark));
+        self.first_at = Some(old.deployed_at());
         self.found = old.found;
-        self.first_at = old.first_at.or(Some(old.at));
+    }
+
+    fn deployed_at(&self) -> u64 {
+        self.first_at.unwrap_or(self.at)
     }
 
     fn services(&self) -> Found {
@@ -297,8 +304,7 @@ impl Versions {
 
     /// When a version's files were deployed. A rollback that restores them does not count.
     pub fn deployed_at(&self, index: usize) -> Option<u64> {
-        let version = &self.get(index)?.version;
-        Some(version.first_at.unwrap_or(version.at))
+        Some(self.get(index)?.version.deployed_at())
     }
 
     /// A time after the deploy of the newest version, if a later deploy has written the same files again.
@@ -306,14 +312,16 @@ impl Versions {
         self.get(0)?.version.repeated_at
     }
 
-    /// If a rollback has restored the newest version: the time from the deploys that it has undone until then.
-    pub fn undone_span(&self) -> Option<RangeInclusive<u64>> {
-        let newest = &self.get(0)?.version;
-        let first_at = newest.first_at?;
-        let undone = self.0.iter().skip(1).map(|kept| &kept.version);
-        let undone = undone.filter(|version| version.is_undone);
-        let begun = undone.map(|version| version.first_at.unwrap_or(version.at));
-        Some(begun.filter(|at| *at > first_at).min()?..=newest.at)
+    /// When the newest version with which a service had this specification was deployed.
+    pub fn deployed_with(&self, service: &ServiceKey, spec: &ServiceSpec) -> Option<u64> {
+        Some(self.with(service, spec)?.version.deployed_at())
+    }
+
+    /// For each deploy that a rollback has undone: the time from the deploy until then.
+    pub fn undone_spans(&self) -> Vec<RangeInclusive<u64>> {
+        let span = |version: &Version| Some(version.deployed_at()..=version.undone_at?);
+        let spans = self.0.iter().filter_map(|kept| span(&kept.version));
+        spans.collect()
     }
 
     pub fn listed(&self, current: usize) -> Vec<ProjectVersion> {
@@ -347,6 +355,13 @@ impl Versions {
         if has_objects
             && self.0.len() > MAX_VERSIONS
             && let Some(index) = (ALWAYS_KEPT..self.0.len()).rev().find(is_repeated)
+        {
+            self.0.remove(index);
+        }
+        // No rollback returns to an undone version.
+        let is_undone = |index: &usize| self.0[*index].version.is_undone;
+        if self.0.len() > MAX_VERSIONS
+            && let Some(index) = (ALWAYS_KEPT..self.0.len()).rev().find(is_undone)
         {
             self.0.remove(index);
         }
@@ -410,6 +425,9 @@ impl Versions {
             match restored.filter(|index| *index < self.0.len()) {
                 Some(index) => {
                     self.undo_before(index);
+                    for Kept { version, .. } in &mut self.0[..index] {
+                        version.undone_at.get_or_insert(at);
+                    }
                     new.version.restore(self.0.remove(index).version);
                 }
                 None => self.close(&new.version, replaces),

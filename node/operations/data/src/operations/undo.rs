@@ -16,6 +16,7 @@ use dunlin_state::desired::{Command, RemovedItem, RemovedService, mounted_items}
 use dunlin_state::model::{ProjectFiles, ServiceKey, VolumeId, template_namespace};
 
 use self::data::Exchange;
+use self::owner::DataChange;
 use self::removals::{Named, Taken};
 use super::{backups, kept};
 use crate::Data;
@@ -84,12 +85,18 @@ pub enum Target {
         volume: VolumeId,
         copy: Option<String>,
     },
+    /// The data that these changes have replaced.
+    Replaced(Vec<DataChange>),
 }
 
 impl Target {
     fn namespaces(&self, engine: &Engine) -> BTreeSet<String> {
         let taken = match self {
             Self::Volume { volume, .. } => return [volume.namespace().to_owned()].into(),
+            Self::Replaced(changes) => {
+                let namespaces = changes.iter().map(|one| one.volume.namespace());
+                return namespaces.map(str::to_owned).collect();
+            }
             Self::Services(taken) => taken,
         };
         let own = taken.services.iter().map(|one| one.service.namespace());
@@ -129,6 +136,11 @@ impl Undo {
                 services: Vec::new(),
                 items: Vec::new(),
                 data: Exchange::for_volume(engine, &volume, copy.as_deref(), &known)?,
+            }),
+            Target::Replaced(changes) => Ok(Self {
+                services: Vec::new(),
+                items: Vec::new(),
+                data: Exchange::for_changes(engine, &changes, &known)?,
             }),
         });
         planned.await?

@@ -1,6 +1,6 @@
 //! Operations on the files that the cluster stores for each project.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::{
     DeployedProject, ErrorCode, ProjectEdit, ProjectHistory, ProjectList, ProjectQuery,
@@ -27,6 +27,8 @@ pub(super) struct Stored {
     pub(super) project: ProjectKey,
     pub(super) services: BTreeMap<ServiceKey, Service>,
     pub(super) marks: Marks,
+    /// The services whose last update has not worked so far.
+    pub(super) unproven: BTreeSet<ServiceKey>,
     secret: Option<Opened>,
     pub(super) versions: Versions,
     /// Those of concurrent deploys; `None` if this node cannot decrypt them.
@@ -47,10 +49,12 @@ impl Stored {
             let own = engine.desired().services.iter().filter(|(key, service)| {
                 service.jobs.run.is_none() && asked.has(key, &service.spec)
             });
-            own.map(|(key, service)| (key.clone(), service.clone()))
-                .collect::<BTreeMap<_, _>>()
+            let own = own.map(|(key, service)| (key.clone(), service.clone()));
+            let services: BTreeMap<_, _> = own.collect();
+            let unproven = unproven(engine, &services);
+            (services, unproven)
         };
-        let services = context.engine.ask(own).await?;
+        let (services, unproven) = context.engine.ask(own).await?;
         if services.is_empty() && secret.is_none() {
             return Err(Failure::new(
                 ErrorCode::NoSuchService,
@@ -70,6 +74,7 @@ impl Stored {
             project: project.clone(),
             services,
             marks,
+            unproven,
             secret,
             versions,
             others: Vec::from_iter(
@@ -167,6 +172,14 @@ impl Stored {
             ..Terms::default()
         }
     }
+}
+
+fn unproven(engine: &Engine, services: &BTreeMap<ServiceKey, Service>) -> BTreeSet<ServiceKey> {
+    let comparer = engine.comparer(|key| services.contains_key(key));
+    let unproven = services.iter().filter(|(key, service)| {
+        !service.rollout.last_update().done && !comparer.compare(key, service).is_proven
+    });
+    unproven.map(|(key, _)| key.clone()).collect()
 }
 
 pub(super) fn outdated() -> Failure {

@@ -1,5 +1,7 @@
 //! Chooses the newest operation on a project that has services.
 
+use std::cmp::Reverse;
+
 use dunlin_data::operations::undo::owner::{DataChange, DataChangeKind};
 use dunlin_state::model::ServiceKey;
 
@@ -12,17 +14,51 @@ pub(super) enum Last {
     Updates(Vec<ServiceKey>),
     Removal,
     Data(DataChange),
+    /// A restore whose volumes a later rollback with data has replaced again.
+    Covered(Vec<DataChange>),
+}
+
+impl Last {
+    pub(super) fn is_replacement(&self) -> bool {
+        match self {
+            Self::Data(change) => change.kind == DataChangeKind::Replaced,
+            Self::Covered(_) => true,
+            Self::Deploy | Self::Updates(_) | Self::Removal => false,
+        }
+    }
+}
+
+/// The nodes of a project exchange its volumes within this many milliseconds.
+const TOGETHER_MS: u64 = 60_000;
+
+/// A rollback with data restores a backup, which is no operation of its own.
+fn is_of_rollback(deploys: &Deploys, change: &DataChange) -> bool {
+    let mut spans = deploys.undone.iter();
+    change.kind != DataChangeKind::Removed && spans.any(|span| span.contains(&change.at))
+}
+
+/// The newest kept data of a volume is not the one to return to, if a rollback has set it aside.
+fn of_data(deploys: &Deploys, newest: &DataChange, data: &[DataChange]) -> Last {
+    let replaced = data.iter();
+    let replaced = replaced.filter(|change| change.kind == DataChangeKind::Replaced);
+    let is_covered = replaced.clone().any(|change| change.at > newest.at);
+    if newest.kind != DataChangeKind::Replaced || !is_covered {
+        return Last::Data(newest.clone());
+    }
+    let mut together: Vec<_> = replaced
+        .filter(|change| !is_of_rollback(deploys, change))
+        .filter(|change| newest.at.abs_diff(change.at) <= TOGETHER_MS)
+        .cloned()
+        .collect();
+    together.sort_by_key(|change| (change.volume.clone(), Reverse(change.at)));
+    together.dedup_by(|later, first| later.volume == first.volume);
+    Last::Covered(together)
 }
 
 /// `removal` is the time of the newest removal that was not part of a deploy.
 pub(super) fn of(deploys: &Deploys, removal: Option<u64>, data: &[DataChange]) -> Last {
-    // A rollback with data restores a backup, which is no operation of its own.
-    let is_own = |change: &&DataChange| {
-        let span = deploys.undone.as_ref();
-        change.kind == DataChangeKind::Removed || span.is_none_or(|span| !span.contains(&change.at))
-    };
     let newest = |is_final: bool| {
-        let all = data.iter().filter(is_own);
+        let all = data.iter().filter(|one| !is_of_rollback(deploys, one));
         all.filter(|change| (change.kind == DataChangeKind::Final) == is_final)
             .max_by_key(|change| change.at)
     };
@@ -44,13 +80,11 @@ pub(super) fn of(deploys: &Deploys, removal: Option<u64>, data: &[DataChange]) -
         consider(at, Last::Removal);
     }
     if let Some(change) = newest(false) {
-        consider(change.at, Last::Data(change.clone()));
+        consider(change.at, of_data(deploys, change, data));
     }
     // One restore may replace some volumes and create others.
-    let is_replacement =
-        matches!(&last, Last::Data(change) if change.kind == DataChangeKind::Replaced);
     match newest(true) {
-        Some(change) if change.at > last_at && !is_replacement => Last::Data(change.clone()),
+        Some(change) if change.at > last_at && !last.is_replacement() => Last::Data(change.clone()),
         _ => last,
     }
 }
@@ -97,7 +131,7 @@ mod tests {
     #[test]
     fn the_restore_of_a_rollback_is_no_operation() {
         let deploys = Deploys {
-            undone: Some(20..=30),
+            undone: vec![20..=30],
             ..deployed(10)
         };
         let data = [DataChangeKind::Replaced, DataChangeKind::Final].map(|kind| change(25, kind));

@@ -126,8 +126,7 @@ impl Planner<'_> {
         if let Some(project) = namesake {
             let past = self.past(&project).await?;
             let is_apart = keys.iter().all(|key| key.namespace() != project.namespace);
-            let is_restored =
-                matches!(&past.last, Last::Data(change) if change.kind == DataChangeKind::Replaced);
+            let is_restored = past.last.is_replacement();
             let is_meant = is_apart && is_here(&project.namespace);
             if request.data || is_restored || past.has_failed || is_meant {
                 return self.undo(project, past).await;
@@ -299,15 +298,18 @@ impl Planner<'_> {
                 kind: DataChangeKind::Final,
             }) => Err(refused(
                 format!(
-                    "the last operation on {project} is the restore of {volume} at {}, and no earlier data is kept; nothing was changed",
+                    "the last operation on {project} is the restore of {volume} at {}, which has replaced no data that is still kept on that node; nothing was changed",
                     in_words(at)
                 ),
-                format!("`dunlin project rollback {project}` undoes the deploy before it"),
+                format!(
+                    "`dunlin volume history {volume}` lists the other copies, and `dunlin project rollback {project}` undoes the deploy before it"
+                ),
             )),
             Last::Data(DataChange { volume, .. }) => {
                 let target = Target::Volume { volume, copy: None };
                 self.gone(target, Some(project)).await
             }
+            Last::Covered(changes) => self.gone(Target::Replaced(changes), Some(project)).await,
         }
     }
 
@@ -347,7 +349,7 @@ impl Planner<'_> {
         let subject = match (&project, &target) {
             (Some(project), _) => project.to_string(),
             (None, Target::Volume { volume, .. }) => volume.to_string(),
-            (None, Target::Services(_)) => self.request.name.clone(),
+            (None, Target::Services(_) | Target::Replaced(_)) => self.request.name.clone(),
         };
         let undo = Undo::plan(&self.context.data, self.caller, target).await?;
         if undo.is_empty() {

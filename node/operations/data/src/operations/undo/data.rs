@@ -12,7 +12,7 @@ use dunlin_state::model::{Cause, CopyKind, KeptData, Mode, VolumeId, VolumeKind}
 use dunlin_state::windows::in_words;
 use serde::{Deserialize, Serialize};
 
-use super::owner::mounts;
+use super::owner::{DataChange, mounts};
 use super::removals::Taken;
 use crate::Data;
 use crate::operations::kept;
@@ -77,6 +77,19 @@ impl Exchange {
                 others.extend(rollback::restored_with(engine, volume, known)?);
             }
             chosen.shared = [vec![named], others].concat();
+        }
+        Ok(chosen)
+    }
+
+    pub(super) fn for_changes(
+        engine: &Engine,
+        changes: &[DataChange],
+        known: &[Kept],
+    ) -> Answer<Self> {
+        let mut chosen = Self::among(known);
+        for DataChange { volume, at, .. } in changes {
+            let data = rollback::for_replacement(engine, volume, *at, known)?;
+            chosen.shared.extend(data);
         }
         Ok(chosen)
     }

@@ -26,7 +26,7 @@ pub(in crate::projects) fn of(stored: &Stored) -> Option<Earlier> {
     };
     let mut mended = never_worked(stored, &earlier);
     // After two bad deploys in a row, the project returns to the last one that worked.
-    while mended.keys().any(|key| has_failed(&stored.services[key]))
+    while mended.keys().any(|key| has_failed(stored, key))
         && let Some(next) = versions.before(earlier.version)
     {
         earlier = next;
@@ -67,9 +67,9 @@ fn follow_files_with_hooks(stored: &Stored, earlier: &mut Earlier) {
     }
 }
 
-fn has_failed(service: &Service) -> bool {
-    let update = service.rollout.last_update();
-    update.is_rollback || update.failure().is_some() || service.has_failed()
+fn has_failed(stored: &Stored, key: &ServiceKey) -> bool {
+    let update = stored.services[key].rollout.last_update();
+    update.is_rollback || stored.unproven.contains(key)
 }
 
 /// The specification that the service had before its last update, or to which it has gone back.

@@ -7,7 +7,7 @@ use dunlin_base::{Answer, Caller};
 use dunlin_core::engine::Engine;
 use dunlin_deploy::mark;
 use dunlin_state::desired::Aspect;
-use dunlin_state::model::{ProjectKey, ServiceKey};
+use dunlin_state::model::{ImageRef, ProjectKey, ServiceKey};
 use dunlin_state::windows::in_words;
 
 use super::{destination, nothing, passwords};
@@ -19,8 +19,8 @@ use crate::projects::stored::Stored;
 pub(crate) struct Deploys {
     /// Of the newest stored version.
     pub(crate) at: Option<u64>,
-    /// See [`dunlin_deploy::Versions::undone_span`].
-    pub(crate) undone: Option<RangeInclusive<u64>>,
+    /// See [`dunlin_deploy::Versions::undone_spans`].
+    pub(crate) undone: Vec<RangeInclusive<u64>>,
     /// The changes of services that no stored version describes.
     pub(crate) updates: Vec<Update>,
     /// The time of a release that has gone back by itself, until a rollback or deploy of the project follows.
@@ -57,7 +57,7 @@ impl Deploys {
         };
         let mut deploys = Self {
             at: stored.versions.deployed_at(0),
-            undone: stored.versions.undone_span(),
+            undone: stored.versions.undone_spans(),
             ..Self::default()
         };
         let lasting = stored.services.iter();
@@ -111,9 +111,21 @@ impl Outlook {
         let earlier = destination::of(&stored).ok_or_else(|| nothing(project))?;
         let marks = &earlier.services.marks;
         let mut returns = Vec::new();
-        for (key, _) in destination::differing(&stored, &earlier) {
+        let specs = destination::specs(context, &stored, &earlier).await?;
+        let apart = destination::apart(&stored, &earlier);
+        for (key, service) in destination::differing(&stored, &earlier) {
             if marks.contains_key(key) {
-                returns.push(format!("{key} returns to its earlier version"));
+                let mut line = format!("{key} returns to its earlier version");
+                if let Some(spec) = specs.get(key) {
+                    let own = stored.versions.deployed_with(key, spec);
+                    let own = own.filter(|at| *at > 0 && apart.contains(key));
+                    line.extend(own.map(|at| format!(" of {}", in_words(at))));
+                    let image = ImageRef::shown(&spec.image);
+                    if image != ImageRef::shown(&service.spec.image) {
+                        line += &format!(", with {image}");
+                    }
+                }
+                returns.push(line);
             } else if !key.is_one_off() {
                 returns.push(format!("{key} is removed; its volumes stay"));
             }
