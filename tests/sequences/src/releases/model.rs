@@ -54,6 +54,8 @@ pub(super) struct Model {
     pub(super) history: Vec<Operation>,
     /// How the last deploy got its files, unless another operation has followed.
     deployed: Option<Naming>,
+    /// Each service as it was when it was removed.
+    removed: Vec<(String, Service)>,
 }
 
 impl Operation {
@@ -84,6 +86,7 @@ impl Model {
             recorded: Some(Inputs::new()),
             history: Vec::new(),
             deployed: None,
+            removed: Vec::new(),
         }
     }
 
@@ -152,6 +155,15 @@ impl Model {
         let is_between = self.running.is_empty() || !is_healthy(&self.running);
         if is_between && needs != consent(&self.proven, &wanted) {
             needs = Consent::Open;
+        }
+        // A service that returns may be compared with what it was.
+        for (name, earlier) in &self.removed {
+            if let Some(next) = wanted
+                .get(name)
+                .filter(|_| !self.running.contains_key(name))
+            {
+                needs = needs.max(Consent::Open.when(earlier.widens_to(next)));
+            }
         }
         let mut names = Vec::new();
         for input in Input::ALL.into_iter().filter(|one| !inputs.contains(one)) {
@@ -284,6 +296,10 @@ impl Model {
         if is_healthy(&result) && !result.is_empty() {
             self.proven.clone_from(&result);
         }
+        let gone = self
+            .running
+            .extract_if(.., |name, _| !result.contains_key(name));
+        self.removed.extend(gone);
         self.running = result;
     }
 
