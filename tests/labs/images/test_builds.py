@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+import signal
 import subprocess
 import time
 from functools import partial
@@ -38,8 +39,9 @@ class Shop:
         storage = {"filesystem": {"rootdirectory": str(OPTIONS.work / "registry")}}
         settings = OPTIONS.work / "registry.yml"
         settings.write_text(json.dumps({"version": "0.1", "storage": storage, "http": {"addr": "127.0.0.1:5000"}}))
+        self.registries = []
         for host in self.a, self.b, self.laptop:
-            host.spawn("registry", "docker-registry", "serve", str(settings))
+            self.registries.append(host.spawn("registry", "docker-registry", "serve", str(settings)))
             until("the registry listens", partial(host.sh, "ss -Hltn sport = 5000"))
         self.folder = OPTIONS.work / "shop"
         self.folder.mkdir()
@@ -144,6 +146,28 @@ def test_pulled_tag(engine: str) -> None:
     a.ask("-n", "shop", "restart", "web")
     assert a.ask("-n", "shop", "exec", "web", "cat", "/version") == "b"
     shop.deploys(a, "", "b")
+
+
+@pytest.mark.long
+@pytest.mark.packages("docker-registry:docker-registry")
+@engines.each("docker", "containerd")
+def test_silent_registry(engine: str) -> None:
+    """a service that was deployed while its registry was silent takes a later pull, and restarts for nothing else"""
+    shop = Shop()
+    shop.write(web={"image": TAG, "deploy": {"placement": {"constraints": ["node.hostname==a"]}}})
+    shop.publish("1")
+    shop.registries[0].send_signal(signal.SIGSTOP)
+    shop.dunlin(shop.a, "deploy --detach")
+    shop.registries[0].send_signal(signal.SIGCONT)
+    assert "@sha256" not in json.loads(shop.a.ask("inspect", "--json", "shop/web"))[0]["spec"]["image"]
+    revisions = shop.revisions()
+    for _ in range(2):
+        shop.deploys(shop.a, "", "1")
+    assert shop.revisions() == revisions
+
+    shop.publish("2")
+    shop.a.docker("pull", TAG)
+    shop.deploys(shop.a, "", "2")
 
 
 @pytest.mark.long

@@ -130,7 +130,7 @@ pub(crate) fn settle(
     }
     for service in &project.services {
         if stays_plain(service, when, snapshot) {
-            lookups.ask(on_node(&service.spec.image), facts);
+            lookups.ask(newer_than_plain(service), facts);
         }
     }
     if !lookups.open.is_empty() {
@@ -149,7 +149,7 @@ pub(crate) fn settle(
         let is_plain = stays_plain(service, when, snapshot);
         keep_tag(service, facts, snapshot);
         if is_plain {
-            take_build(service, facts);
+            take_newer(service, facts);
         }
         suit(service, snapshot, notes);
     }
@@ -289,12 +289,21 @@ fn stays_plain(service: &ProjectService, when: Option<Pull>, snapshot: &Snapshot
         && want(service, when, snapshot).is_none()
 }
 
-/// Pins a plain tag to an image that was built on this node. No registry will ever say that it has changed.
-fn take_build(service: &mut ProjectService, facts: &Facts) {
+fn newer_than_plain(service: &ProjectService) -> ImageQuestion {
+    let part = service.written.part.as_ref();
+    let whole = part.map_or(&service.key, |part| &part.of);
+    ImageQuestion {
+        updates_of: Some(whole.name().to_owned()),
+        ..on_node(&service.spec.image)
+    }
+}
+
+/// Pins a plain tag to an image that was built on this node, or that a user has pulled there since the deploy.
+fn take_newer(service: &mut ProjectService, facts: &Facts) {
     let answer = facts
-        .answer(&on_node(&service.spec.image))
+        .answer(&newer_than_plain(service))
         .and_then(Option::as_ref);
-    if let Some(answer) = answer.filter(|answer| answer.local && !facts.is_kept)
+    if let Some(answer) = answer.filter(|_| !facts.is_kept)
         && let Some(digest) = &answer.digest
     {
         pin(&mut service.spec, digest, &answer.archs);

@@ -110,6 +110,13 @@ fn age(digest: &str, tag: &TagComparison, service: &ImageHistory) -> Age {
     }
 }
 
+/// For a service without a digest, which no registry could give at its deploy: whether a user has pulled the tag since.
+fn is_pulled_since(tag: &TagComparison, service: &ImageHistory) -> bool {
+    let has_moved = tag.is_seen_to_move && service.is_before(tag.seen_since);
+    let is_tagged = service.is_before(tag.times.tagged) && !tag.has_other_tags;
+    !tag.is_for_replica && (has_moved || is_tagged)
+}
+
 /// A deploy that gives a build to the cluster names it in a question about the tag.
 pub(crate) async fn note_build(context: &Context, question: &ImageQuestion) {
     let known = question.known.as_deref();
@@ -135,11 +142,21 @@ pub(crate) async fn weigh(
         .ask(move |engine| ImageHistory::of(engine, &asked, known.as_deref()));
     let service = service.await.ok()??;
     answer.deployed_for_ms = service.since.map(|at| wall_millis().saturating_sub(at));
-    let running = ImageRef::new(&service.running).digest?;
-    let digest = answer.digest.clone().filter(|digest| digest != running)?;
+    let running = ImageRef::new(&service.running).digest;
+    let digest = answer
+        .digest
+        .clone()
+        .filter(|one| Some(&**one) != running)?;
     let runtimes = &context.runtimes;
     let image = &question.image;
     let tag = runtimes.compare_image_tag(image, &service.running).await;
+    let Some(running) = running else {
+        // No registry will ever say that a build has changed.
+        if !answer.local && !tag.is_some_and(|tag| is_pulled_since(&tag, &service)) {
+            answer.digest = None;
+        }
+        return Some(());
+    };
     let age = tag.map_or(Age::Older, |tag| age(&digest, &tag, &service));
     let is_newer = match age {
         Age::Newer => true,
@@ -244,6 +261,22 @@ mod tests {
             ..service()
         };
         assert_eq!(age(PULLED, &tag(Some(10), None), &service), Age::Older);
+    }
+
+    #[test]
+    fn a_service_without_a_digest_takes_only_what_a_user_has_pulled() {
+        let old_copy = tag(Some(70), None);
+        let moved = TagComparison {
+            is_seen_to_move: true,
+            ..old_copy
+        };
+        let own = TagComparison {
+            is_for_replica: true,
+            ..tag(None, Some(150))
+        };
+        let all = [old_copy, moved, tag(None, Some(150)), own];
+        let taken = all.map(|tag| is_pulled_since(&tag, &service()));
+        assert_eq!(taken, [false, true, true, false]);
     }
 
     #[test]

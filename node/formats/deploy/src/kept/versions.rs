@@ -425,9 +425,7 @@ impl Versions {
             match restored.filter(|index| *index < self.0.len()) {
                 Some(index) => {
                     self.undo_before(index);
-                    for Kept { version, .. } in &mut self.0[..index] {
-                        version.undone_at.get_or_insert(at);
-                    }
+                    self.0[0].version.undone_at = Some(at);
                     new.version.restore(self.0.remove(index).version);
                 }
                 None => self.close(&new.version, replaces),

@@ -341,6 +341,7 @@ impl Inner {
         match (fetched, here) {
             (Ok(fetched), _) => {
                 self.images.note(before.as_ref(), &fetched, image).await;
+                self.images.sightings.note_own_pull(image, &fetched).await;
                 Ok(fetched)
             }
             // An unavailable registry must not prevent a start if the image is already here.

@@ -105,7 +105,13 @@ impl Images {
             (None, _, Some(Err(refusal))) => refusal.into(),
             (None, ..) => match self.ask(engine, &image, namespace).await {
                 Ok(meaning) => Found::Registry(meaning.digest),
-                Err(refusal) => refusal.into(),
+                Err(refusal) => {
+                    // The service gets no digest, so only the tag can show a later pull.
+                    if !refusal.is_final {
+                        self.sightings.note_absence(&image).await;
+                    }
+                    refusal.into()
+                }
             },
         }
     }

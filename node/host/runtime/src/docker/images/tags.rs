@@ -30,12 +30,15 @@ const MAX_BUILDS: usize = 4;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Sighting {
-    /// Empty if the engine lacks the tag.
-    content: String,
+    /// Empty if a lookup has found that the engine lacks the tag.
+    content: Option<String>,
     /// The time of the first lookup that found this content.
     since: u64,
     /// The content that the lookup before it found.
     previous: Option<String>,
+    /// Whether the node has pulled this content by itself, to start a replica.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_for_replica: bool,
     /// The contents that other machines have built for this tag, oldest first. They arrive without it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     builds: Vec<Build>,
@@ -50,8 +53,9 @@ struct Build {
 
 impl Sighting {
     fn move_to(&mut self, content: String, now: u64) {
-        self.previous = Some(std::mem::replace(&mut self.content, content));
+        self.previous = self.content.replace(content);
         self.since = now;
+        self.is_for_replica = false;
         for build in &mut self.builds {
             build.is_overtaken = true;
         }
@@ -94,9 +98,24 @@ impl Sightings {
         let Some(content) = image.content() else {
             return;
         };
-        if self.of(tag).is_none_or(|seen| seen.content != content) {
+        self.note_content(tag, content).await;
+    }
+
+    pub(super) async fn note_absence(&self, tag: &str) {
+        self.note_content(tag, String::new()).await;
+    }
+
+    async fn note_content(&self, tag: &str, content: String) {
+        if self.of(tag).and_then(|seen| seen.content).as_ref() != Some(&content) {
             self.change(tag, |seen| seen.move_to(content, now())).await;
         }
+    }
+
+    /// Records the pull for a replica whose image has no digest.
+    pub(super) async fn note_own_pull(&self, image: &str, pulled: &Image) {
+        let tag = with_tag(image);
+        self.note(&tag, pulled).await;
+        self.change(&tag, |seen| seen.is_for_replica = true).await;
     }
 
     async fn change(&self, tag: &str, change: impl FnOnce(&mut Sighting)) {
@@ -141,6 +160,10 @@ pub struct TagComparison {
     pub seen_since: Option<u64>,
     /// Whether the tag named the service's image before that.
     pub follows_running: bool,
+    /// Whether an earlier lookup found the tag absent, or with another image.
+    pub is_seen_to_move: bool,
+    /// Whether the node has pulled this image by itself, to start a replica.
+    pub is_for_replica: bool,
     /// When the service's image was created, if this node has it.
     pub running_created: Option<u64>,
 }
@@ -155,7 +178,11 @@ impl DockerRuntime {
         let images = &self.inner.images;
         let tag = with_tag(tag);
         let here = images.find(&engine, &tag).await.ok()??;
-        let there = images.find(&engine, running).await.ok().flatten();
+        // Without a digest, the name of the service's image is only the tag again.
+        let there = match ImageRef::new(running).digest {
+            Some(_) => images.find(&engine, running).await.ok().flatten(),
+            None => None,
+        };
         let named = ImageRef::new(running).local_id().map(str::to_owned);
         let content = there.as_ref().and_then(Image::content).or(named);
         let seen = images.sightings.of(&tag);
@@ -169,6 +196,8 @@ impl DockerRuntime {
                     && !ImageRef::is_same_tag(other, &tag)
             }),
             seen_since: seen.as_ref().map(|seen| seen.since),
+            is_seen_to_move: seen.as_ref().is_some_and(|seen| seen.previous.is_some()),
+            is_for_replica: seen.as_ref().is_some_and(|seen| seen.is_for_replica),
             follows_running: seen
                 .zip(content)
                 .is_some_and(|(seen, content)| seen.follows(&content)),
