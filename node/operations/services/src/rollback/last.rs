@@ -131,7 +131,7 @@ mod tests {
     #[test]
     fn the_restore_of_a_rollback_is_no_operation() {
         let deploys = Deploys {
-            undone: vec![20..=30],
+            undone: vec![20..=30, 40..=50],
             ..deployed(10)
         };
         let data = [DataChangeKind::Replaced, DataChangeKind::Final].map(|kind| change(25, kind));

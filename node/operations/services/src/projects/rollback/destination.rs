@@ -93,7 +93,7 @@ fn never_worked(stored: &Stored, earlier: &Earlier) -> Marks {
         }
         // It may have only waited, as for a migration that failed.
         let working = mark(last_working(service)?);
-        let is_older = stored.versions.is_older(key, &working, found);
+        let is_older = working != *found && stored.versions.is_older(key, &working, found);
         is_older.then(|| (key.clone(), working))
     });
     all.collect()
