@@ -50,10 +50,13 @@ fn with(
             other => return other,
         };
         let answers = lookup.questions.into_iter().map(|question| {
-            let runs = question.updates_of.as_ref().and(question.known.clone());
+            let digest = match question.updates_of {
+                Some(_) => question.known.clone(),
+                None => Some("sha256:11".to_owned()),
+            };
             let answer = ImageContent {
                 image: question.image.clone(),
-                digest: runs.or(Some("sha256:11".to_owned())),
+                digest,
                 ..ImageContent::default()
             };
             (question, Some(answer))
