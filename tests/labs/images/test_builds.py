@@ -123,9 +123,9 @@ def test_pulled_tag(engine: str) -> None:
     # The files do not change for this service, and its tag stays the same.
     shop.publish("4")
     unchanged: dict[str, object] = {"image": TAG, "environment": {"UNRELATED": "1"}}
-    shop.write(web=unchanged, other={"image": IMAGE, "command": ["true"], "x-dunlin": {"job": {}}})
+    shop.write(web=unchanged, other={"image": IMAGE, "command": ["sleep", "0"], "x-dunlin": {"job": {}}})
     shop.deploys(a, "--pull missing", "2")
-    shop.write(web=unchanged, other={"image": IMAGE, "command": ["echo"], "x-dunlin": {"job": {}}})
+    shop.write(web=unchanged, other={"image": IMAGE, "command": ["sleep", "1"], "x-dunlin": {"job": {}}})
     shop.dunlin(a, "compose pull web")
     shop.deploys(a, "", "4")
     a.ask("rollback", "shop")
@@ -161,8 +161,8 @@ def test_silent_registry(engine: str) -> None:
     shop.registries[0].send_signal(signal.SIGCONT)
     assert "@sha256" not in json.loads(shop.a.ask("inspect", "--json", "shop/web"))[0]["spec"]["image"]
     revisions = shop.revisions()
-    for _ in range(2):
-        shop.deploys(shop.a, "", "1")
+    until("the node has pulled the image and started it", lambda: shop.a.docker("ps", "--quiet"))
+    shop.deploys(shop.a, "", "1")
     assert shop.revisions() == revisions
 
     shop.publish("2")

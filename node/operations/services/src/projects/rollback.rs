@@ -11,6 +11,7 @@ use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_state::desired::Command;
 use dunlin_state::model::ProjectKey;
 
+pub(crate) use self::destination::Extent;
 pub(crate) use self::restores::Restores;
 pub(crate) use self::steps::Rollback;
 pub(super) use self::steps::WithData;
@@ -32,7 +33,7 @@ pub(super) async fn undone(
     project: &ProjectKey,
 ) -> Answer<Revisions> {
     let stored = Stored::read(context, project).await?;
-    let earlier = destination::of(&stored).ok_or_else(|| nothing(project))?;
+    let earlier = destination::of(&stored, Extent::WithData).ok_or_else(|| nothing(project))?;
     let commands = destination::rollbacks(&stored, &earlier, caller);
     let marks = &earlier.services.marks;
     // The newest backup is then from before an earlier deploy, whose services would stay.
@@ -76,7 +77,7 @@ pub(super) async fn rolled_back(
             .listed(0)
             .get(1)
             .is_some_and(|last| last.rolled_back),
-        _ => destination::of(&stored)
+        _ => destination::of(&stored, Extent::WithData)
             .is_none_or(|earlier| destination::rollbacks(&stored, &earlier, caller).is_empty()),
     };
     let lasting = stored

@@ -16,6 +16,7 @@ use dunlin_state::model::{ItemKey, ItemKind, Keys, ProjectFiles, ProjectKey, Ser
 
 use super::planner::{Files, Job, Message, broken};
 use super::process::Planner;
+use super::rollback::{Extent, destination};
 use super::{Terms, deploy, objects, parts};
 use crate::items::Opened;
 use crate::{Services, migration};
@@ -136,7 +137,7 @@ impl Stored {
             versions,
             current,
             differing: self.differing(current),
-            can_roll_back: super::rollback::destination::of(self).is_some(),
+            can_roll_back: destination::of(self, Extent::Services).is_some(),
             basis: self
                 .secret
                 .as_ref()

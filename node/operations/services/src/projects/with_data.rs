@@ -11,7 +11,7 @@ use dunlin_state::model::{ItemKind, ProjectKey, RiskKind, ServiceKey};
 use tokio::time::Instant;
 
 use super::planner::broken;
-use super::rollback::{self, Rollback, WithData};
+use super::rollback::{self, Extent, Rollback, WithData};
 use super::stored;
 use crate::items::config;
 use crate::teardown::{away_notes, stages, still_runs};
@@ -168,15 +168,10 @@ pub async fn roll_back(context: &Services, call: Call<op::RollBackData>) -> Answ
     };
     // The restored data has the earlier passwords.
     let accept = format!("{},{}", call.body.accept, RiskKind::ChangedPassword.name());
-    let work = match plan.basis {
-        Some(_) => {
-            Box::pin(Rollback::plan(
-                context, &caller, project, plan.basis, accept,
-            ))
-            .await?
-        }
-        None => Rollback::of_data_alone(project, accept),
-    };
+    let mut work = Rollback::of_data_alone(project, accept);
+    if plan.basis.is_some() {
+        work = Box::pin(work.aim(context, &caller, plan.basis, Extent::WithData)).await?;
+    }
     answer.report = Some(work.with(data).run(context, &caller).await?);
     Ok(answer)
 }

@@ -22,6 +22,7 @@ use dunlin_state::windows::in_words;
 use super::last::{self, Last};
 use super::subject::{self, Subject};
 use super::swap::Swap;
+use crate::projects::rollback::Extent;
 use crate::projects::rollback::outlook::{Deploys, Outlook, edit_times};
 use crate::projects::with_data;
 use crate::{Services, rollouts};
@@ -316,7 +317,13 @@ impl Planner<'_> {
     async fn deploy(&self, project: ProjectKey) -> Answer<Plan> {
         let mut report = report(UndoneOperation::Deploy, &project);
         if !self.request.data {
-            let outlook = Box::pin(Outlook::of(self.context, self.caller, &project)).await?;
+            let outlook = Box::pin(Outlook::of(
+                self.context,
+                self.caller,
+                &project,
+                Extent::Services,
+            ))
+            .await?;
             report.returns = outlook.returns;
             report.passwords = outlook.passwords.into_iter().collect();
             report.basis.clone_from(&outlook.basis);
@@ -328,7 +335,13 @@ impl Planner<'_> {
         let call = Call::new(self.caller.clone(), project.clone(), Empty {}, body)?;
         let data = Box::pin(with_data::roll_back(self.context, call)).await?;
         if !data.only_data {
-            let outlook = Box::pin(Outlook::of(self.context, self.caller, &project)).await?;
+            let outlook = Box::pin(Outlook::of(
+                self.context,
+                self.caller,
+                &project,
+                Extent::WithData,
+            ))
+            .await?;
             report.returns = outlook.returns;
         }
         for backup in &data.backups {

@@ -15,9 +15,17 @@ use crate::Services;
 use crate::projects::stored::Stored;
 use crate::rollouts::past_specs;
 
+/// What goes back.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Extent {
+    Services,
+    /// A backup fits only the services of its own time, so no service can go further back than the others.
+    WithData,
+}
+
 /// What the deploy has found, apart from versions of services that have never worked. `None` if there is no earlier
 /// version.
-pub(in crate::projects) fn of(stored: &Stored) -> Option<Earlier> {
+pub(in crate::projects) fn of(stored: &Stored, extent: Extent) -> Option<Earlier> {
     let versions = &stored.versions;
     let mut earlier = if has_ended_at_hooks(stored) {
         versions.whole(versions.current(&stored.marks))?
@@ -26,7 +34,8 @@ pub(in crate::projects) fn of(stored: &Stored) -> Option<Earlier> {
     };
     let mut mended = never_worked(stored, &earlier);
     // After two bad deploys in a row, the project returns to the last one that worked.
-    while mended.keys().any(|key| has_failed(stored, key))
+    let takes_all = |key: &ServiceKey| extent == Extent::WithData || has_failed(stored, key);
+    while mended.keys().any(takes_all)
         && let Some(next) = versions.before(earlier.version)
     {
         earlier = next;
@@ -39,7 +48,7 @@ pub(in crate::projects) fn of(stored: &Stored) -> Option<Earlier> {
         found.marks.extend(mended);
         earlier.version = versions.describing(&found.marks, earlier.version);
     }
-    follow_files_with_hooks(stored, &mut earlier);
+    add_first_steps(stored, &mut earlier);
     Some(earlier)
 }
 
@@ -52,10 +61,13 @@ fn has_ended_at_hooks(stored: &Stored) -> bool {
     })
 }
 
-/// A deploy writes its first hooks before it records the services.
-fn follow_files_with_hooks(stored: &Stored, earlier: &mut Earlier) {
+/// A change of manifests writes its first hooks, and deletes objects, before it records the services.
+fn add_first_steps(stored: &Stored, earlier: &mut Earlier) {
     let whole = stored.versions.whole(earlier.version).unwrap_or_default();
     let found = &mut earlier.services;
+    for (key, mark) in whole.services.marks.iter().filter(|_| stored.has_objects()) {
+        found.marks.entry(key.clone()).or_insert(mark.clone());
+    }
     for (key, service) in &stored.services {
         if service.spec.policy.hook.is_some() {
             found.images.remove(key);
@@ -69,7 +81,10 @@ fn follow_files_with_hooks(stored: &Stored, earlier: &mut Earlier) {
 
 fn has_failed(stored: &Stored, key: &ServiceKey) -> bool {
     let update = stored.services[key].rollout.last_update();
-    update.is_rollback || stored.unproven.contains(key)
+    // The rollback of a later deploy has brought the service to the newest version, and not away from it.
+    let newest = stored.versions.get(0);
+    let has_left = newest.is_some_and(|newest| !newest.gave(key, &stored.marks[key]));
+    (update.is_rollback && has_left) || stored.unproven.contains(key)
 }
 
 /// The specification that the service had before its last update, or to which it has gone back.

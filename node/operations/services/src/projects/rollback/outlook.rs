@@ -10,7 +10,7 @@ use dunlin_state::desired::Aspect;
 use dunlin_state::model::{ImageRef, ProjectKey, ServiceKey};
 use dunlin_state::windows::in_words;
 
-use super::{destination, nothing, passwords};
+use super::{Extent, destination, nothing, passwords};
 use crate::Services;
 use crate::projects::stored::Stored;
 
@@ -106,9 +106,10 @@ impl Outlook {
         context: &Services,
         caller: &Caller,
         project: &ProjectKey,
+        extent: Extent,
     ) -> Answer<Self> {
         let stored = Stored::read(context, project).await?;
-        let earlier = destination::of(&stored).ok_or_else(|| nothing(project))?;
+        let earlier = destination::of(&stored, extent).ok_or_else(|| nothing(project))?;
         let marks = &earlier.services.marks;
         let mut returns = Vec::new();
         let specs = destination::specs(context, &stored, &earlier).await?;

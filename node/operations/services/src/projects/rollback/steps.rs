@@ -19,7 +19,7 @@ use dunlin_state::model::{ContentId, ProjectKey, Risk, RiskKind, UnfinishedOpera
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedMutexGuard;
 
-use super::{destination, nothing, passwords};
+use super::{Extent, destination, nothing, passwords};
 use crate::projects::configs::Restoration;
 use crate::projects::stored::{Stored, job, outdated};
 use crate::projects::{Terms, deploy, with_data};
@@ -283,7 +283,7 @@ impl Rollback {
         accept: String,
     ) -> Answer<Self> {
         let work = Self::of_data_alone(project, accept);
-        work.aim(context, caller, basis).await
+        work.aim(context, caller, basis, Extent::Services).await
     }
 
     /// Like [`Self::plan`], but the earlier version gets the present passwords.
@@ -298,10 +298,16 @@ impl Rollback {
             keeps_passwords: true,
             ..Self::of_data_alone(project, accept)
         };
-        work.aim(context, caller, basis).await
+        work.aim(context, caller, basis, Extent::Services).await
     }
 
-    async fn aim(self, context: &Services, caller: &Caller, basis: Option<String>) -> Answer<Self> {
+    pub(in crate::projects) async fn aim(
+        self,
+        context: &Services,
+        caller: &Caller,
+        basis: Option<String>,
+        extent: Extent,
+    ) -> Answer<Self> {
         let project = &self.project;
         let caller = &caller.accepting(&self.accept, false).going_back();
         let desired = context
@@ -312,7 +318,7 @@ impl Rollback {
         if basis.is_some_and(|basis| basis != stored.history().basis) {
             return Err(outdated());
         }
-        let earlier = destination::of(&stored).ok_or_else(|| nothing(project))?;
+        let earlier = destination::of(&stored, extent).ok_or_else(|| nothing(project))?;
         let commands = destination::rollbacks(&stored, &earlier, caller);
         // Other faults of the files need not keep the services from going back.
         if let Ok(kept) = self.files(context, caller, &stored, &earlier).await?
