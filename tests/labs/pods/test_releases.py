@@ -247,7 +247,8 @@ def test_kept_claims(host: Host) -> None:
     require(said("seed") == ["seed"], f"the Job ran as {said('seed')}")
 
     host.ask("delete", "job", "seed")
-    require("seed does not run again" in told(host, "project", "rollback", "default/shop"), "the Job is not named")
+    text = told(host, "project", "rollback", "default/shop")
+    require("seed does not run again" in text, f"the Job is not named: {text}")
     require(said("seed") == ["seed"], f"the Job ran as {said('seed')}")
 
     guest = pod("guest", box("c", STAY))

@@ -151,8 +151,9 @@ pub(crate) async fn weigh(
     let image = &question.image;
     let tag = runtimes.compare_image_tag(image, &service.running).await;
     let Some(running) = running else {
-        // No registry will ever say that a build has changed.
-        if !answer.local && !tag.is_some_and(|tag| is_pulled_since(&tag, &service)) {
+        // No registry will ever say that a build has changed. In containerd's store, a pull may look like one.
+        let is_build = answer.local && !tag.is_some_and(|tag| tag.is_for_replica);
+        if !is_build && !tag.is_some_and(|tag| is_pulled_since(&tag, &service)) {
             answer.digest = None;
         }
         return Some(());

@@ -132,7 +132,7 @@ pub fn hold_jobs(services: &mut [DeployService], snapshot: &Snapshot) -> Vec<Str
             && spec.is_of_kubernetes()
             && let Some(job) = &mut spec.job
             && job.schedule.is_none()
-            && !job.manual
+            && (!job.manual || spec.policy.is_restored)
         {
             (job.manual, spec.policy.is_restored) = (true, true);
             notes.push(format!(
