@@ -17,7 +17,7 @@ pub struct Found {
     /// The end of the digest of each image that the deploy has replaced, since a mark has only the tag.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub images: BTreeMap<ServiceKey, String>,
-    /// Those whose update or run had failed.
+    /// Those whose update or run had failed, or waited for a run that had.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub failed: BTreeSet<ServiceKey>,
 }

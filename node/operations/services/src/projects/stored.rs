@@ -10,8 +10,9 @@ use dunlin_base::clock::wall_millis;
 use dunlin_base::views::rollouts;
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::engine::Engine;
+use dunlin_deploy::reruns::awaited;
 use dunlin_deploy::{Kept, Marks, Versions, mark};
-use dunlin_state::desired::Service;
+use dunlin_state::desired::{Desired, Service};
 use dunlin_state::model::{ItemKey, ItemKind, Keys, ProjectFiles, ProjectKey, ServiceKey};
 
 use super::planner::{Files, Job, Message, broken};
@@ -188,6 +189,19 @@ pub(super) fn outdated() -> Failure {
     Failure::new(ErrorCode::Conflict, text)
 }
 
+/// The services whose update or run has failed, and those whose update waits for such a run.
+fn failed(desired: &Desired) -> BTreeSet<ServiceKey> {
+    let is_failed_job =
+        |key: &ServiceKey| desired.services.get(key).is_some_and(Service::has_failed);
+    let failed = desired.services.iter().filter(|(key, service)| {
+        let rollout = &service.rollout;
+        let is_updating = rollout.previous.is_some() && !rollout.done && !rollout.is_rollback;
+        let waits = awaited(key, &service.spec).any(is_failed_job);
+        service.has_failed() || (is_updating && (waits || rollouts::has_failed(service)))
+    });
+    failed.map(|(key, _)| key.clone()).collect()
+}
+
 /// Adds the stored versions to the packed files of a deploy.
 pub(crate) async fn with_earlier(
     context: &Services,
@@ -215,10 +229,7 @@ pub(crate) async fn with_earlier(
             (known.content == content && known.labels.contains_key(Keys::LABEL))
                 .then(|| vault.value(name))?
         });
-        let failed = desired.services.iter().filter(|(_, service)| {
-            service.has_failed() || rollouts::has_failed(service) && !service.rollout.is_rollback
-        });
-        let failed = failed.map(|(key, _)| key.clone()).collect();
+        let failed = failed(&desired);
         let versions = Versions::unpack(&stored);
         // The version keeps the name of its commit.
         if let Some(old) = restored

@@ -106,7 +106,7 @@ fn never_worked(stored: &Stored, earlier: &Earlier) -> Marks {
         if earlier.services.failed.contains(key) {
             return Some((key.clone(), before_failures(stored, earlier, key)?));
         }
-        // It may have only waited, as for a migration that failed.
+        // Its update was not judged before the next one came.
         let working = mark(last_working(service)?);
         let is_older = working != *found && stored.versions.is_older(key, &working, found);
         is_older.then(|| (key.clone(), working))
