@@ -343,10 +343,12 @@ impl Model {
     /// The running release, but with the last working version of each service whose update has never worked.
     /// A service that has only waited works once the `next` release lets it start.
     fn serving(&self, next: &Release) -> Release {
-        let migration_fails = self.running.get(MIGRATE).is_some_and(|job| job.crashes);
+        let failed = self.running.get(MIGRATE).filter(|job| job.crashes);
         let mut release = self.running.clone();
         for (name, service) in &mut release {
-            let waits = name == WEB && migration_fails && next.get(name) != Some(service);
+            // The user may have rolled it back.
+            let needs_failed = failed.is_some_and(|job| job.version == service.version);
+            let waits = name == WEB && needs_failed && next.get(name) != Some(service);
             if let Some(working) = self.proven.get(name).filter(|_| service.crashes || waits) {
                 service.clone_from(working);
             }
