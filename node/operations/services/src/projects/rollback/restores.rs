@@ -105,7 +105,8 @@ impl Restores {
 /// As in the rollback of one service, rules stay. Those of manifests are objects, and return with the others.
 fn keep_rules(deployment: &mut Outcome, snapshot: &Snapshot) {
     for one in &mut deployment.request.services {
-        let (key, spec) = (&one.service, &mut one.spec);
+        let key = &one.service;
+        let spec = &mut one.spec;
         let known = snapshot.service(key).map(|known| &known.spec);
         let Some(present) =
             known.filter(|present| present.traffic.only_rules() != spec.traffic.only_rules())
@@ -128,14 +129,11 @@ fn keep_rules(deployment: &mut Outcome, snapshot: &Snapshot) {
 
 /// A rollback starts no service that a user has stopped, only one whose successor it stops.
 fn keep_stopped(deployment: &mut Outcome, snapshot: &Snapshot) {
-    let successors = Vec::from_iter(
-        deployment
-            .request
-            .services
-            .iter()
-            .filter(|one| one.stopped)
-            .filter_map(|one| snapshot.service(&one.service)),
-    );
+    let services = deployment.request.services.iter();
+    let successors: Vec<_> = services
+        .filter(|one| one.stopped)
+        .filter_map(|one| snapshot.service(&one.service))
+        .collect();
     let was_renamed = |known: &dunlin_api::KnownService| {
         successors
             .iter()
