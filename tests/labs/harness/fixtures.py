@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from harness import engines, isolation, machine
+from harness import isolation, machine
 from harness.browser import Browser
+from harness.engine_choice import use_engine
 from harness.forge import Forge
 from harness.hosts import Host, home, public
 from harness.images import form
@@ -45,7 +46,7 @@ def behind_routers() -> list[Host]:
 @pytest.fixture(scope="session")
 def engine(request: pytest.FixtureRequest) -> str:
     """The lab's hosts get this engine. `engines.each` sets the parameter."""
-    engines.use(request.param)
+    use_engine(request.param)
     return str(request.param)
 
 

@@ -5,6 +5,7 @@ import os
 import shutil
 import signal
 import subprocess
+import threading
 import time
 from functools import partial
 
@@ -168,6 +169,30 @@ def test_silent_registry(engine: str) -> None:
     shop.publish("2")
     shop.a.docker("pull", TAG)
     shop.deploys(shop.a, "", "2")
+
+
+@pytest.mark.long
+@pytest.mark.packages("docker-registry:docker-registry")
+def test_slow_registry() -> None:
+    """a slow registry's image is pulled, and a silent registry's image is not replaced by a build"""
+    shop = Shop()
+    shop.write(web={"image": TAG, "build": "."})
+    shop.publish("1")
+    shop.edit("not built")
+    registry = shop.registries[0]
+    registry.send_signal(signal.SIGSTOP)
+    threading.Timer(8, registry.send_signal, [signal.SIGCONT]).start()
+    shop.deploys(shop.a, "", "1")
+
+    shop.publish("2")
+    shop.edit("not built")
+    revisions = shop.revisions()
+    registry.send_signal(signal.SIGSTOP)
+    refusal = shop.dunlin(shop.a, "deploy --pull always", fails=True)
+    registry.send_signal(signal.SIGCONT)
+    assert "cannot tell whether to pull or to build" in refusal
+    assert shop.revisions() == revisions
+    shop.deploys(shop.a, "--pull always", "2")
 
 
 @pytest.mark.long

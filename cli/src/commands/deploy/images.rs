@@ -54,6 +54,7 @@ pub(in crate::commands) async fn ask(
             }
             Err(error) => answers.extend(part.iter().map(|question| ImageContent {
                 image: question.image.clone(),
+                silent: true,
                 reason: Some(error.to_string()),
                 ..ImageContent::default()
             })),

@@ -82,6 +82,9 @@ pub struct ImageContent {
     /// Whether the registry reported the image as missing and no node has it either.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub absent: bool,
+    /// Whether the registry did not answer in time, so that it may have the image.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub silent: bool,
     /// The image's architectures, such as `arm64`, if they are known and the nodes differ in architecture.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub archs: Vec<String>,

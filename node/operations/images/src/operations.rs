@@ -111,6 +111,7 @@ async fn resolve(
         return answer(image.clone(), FoundImage::Here(content));
     }
     let mut found = look_up(&context.runtimes, namespace, question).await;
+    let silent = matches!(found, FoundImage::Silent(_));
     let is_found = matches!(found, FoundImage::Registry(_) | FoundImage::Here(_));
     let ask_others = async || elsewhere(&context.streams, &context.engine, image).await;
     let parts = ImageRef::new(image);
@@ -128,6 +129,7 @@ async fn resolve(
     let absent = matches!(found, FoundImage::Absent(_)) && ask_others().await == Elsewhere::No;
     let mut answer = answer(image.clone(), found);
     answer.absent = absent;
+    answer.silent = silent;
     if question.look == ImageLook::Node {
         newer::note_build(context, question).await;
         newer::weigh(context, namespace, question, &mut answer).await;
@@ -173,10 +175,12 @@ fn answer(image: String, found: FoundImage) -> ImageContent {
             local: true,
             ..answer
         },
-        FoundImage::Absent(reason) | FoundImage::Unknown(reason) => ImageContent {
-            reason: Some(reason),
-            ..answer
-        },
+        FoundImage::Absent(reason) | FoundImage::Silent(reason) | FoundImage::Unknown(reason) => {
+            ImageContent {
+                reason: Some(reason),
+                ..answer
+            }
+        }
     }
 }
 

@@ -118,9 +118,12 @@ impl<'p> Survey<'p> {
             let current = remote.digest.as_deref().filter(|_| !remote.local);
             if unknown == Unknown::InRegistry {
                 let is_new = situation.running == Running::Nothing;
-                situation.in_registry = Some(
-                    current.is_some() || (!remote.absent && named.is_listed(&name, is_new).await),
-                );
+                let in_registry =
+                    current.is_some() || (!remote.absent && named.is_listed(&name, is_new).await);
+                if !in_registry && remote.silent {
+                    return Err(undecided(&remote));
+                }
+                situation.in_registry = Some(in_registry);
             } else {
                 situation.is_pushed = Some(named.find_pushed(&name, current).await);
                 situation.is_current = named.pushed.as_deref() == current;
@@ -229,6 +232,19 @@ impl Named {
             }
         }
         *self.is_pushed.insert(self.pushed.is_some())
+    }
+}
+
+/// Without the registry's answer, a build could replace the image that the user means.
+fn undecided(answer: &ImageContent) -> Failure {
+    let image = &answer.image;
+    let reason = answer.reason.as_deref();
+    let reason = reason.unwrap_or("its registry does not answer");
+    Failure::Refused {
+        message: format!(
+            "cannot tell whether to pull or to build {image}: {reason}; nothing was changed"
+        ),
+        hint: Some("try again later, or build it with --build".to_owned()),
     }
 }
 

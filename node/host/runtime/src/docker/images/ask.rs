@@ -3,6 +3,8 @@
 //! Docker knows its proxies, mirrors and client certificates, but it always downloads the manifest and does not name the
 //! image of each architecture. Podman cannot ask at all.
 
+use std::time::Duration;
+
 use dunlin_state::model::{ImageRef, RegistryLogin};
 use dunlin_workloads::images::{Manifest, TagError};
 use tokio::time::timeout;
@@ -31,9 +33,12 @@ impl Images {
             && let access = self.access(engine, image, namespace).await
             && !access.is_indirect
         {
-            match self.ask_directly(image, access).await {
-                Err(error) if !error.is_rate_limit() => refused = error.is_final.then_some(error),
-                answer => return answer,
+            match timeout(ASK, self.ask_directly(image, access)).await {
+                Ok(Err(error)) if !error.is_rate_limit() => {
+                    refused = error.is_final.then_some(error);
+                }
+                Ok(answer) => return answer,
+                Err(_elapsed) => {}
             }
         }
         let asked = self.ask(engine, image, namespace).await;
@@ -50,12 +55,22 @@ impl Images {
         image: &str,
         namespace: &str,
     ) -> Result<Manifest, Refusal> {
+        self.ask_within(ASK, engine, image, namespace).await
+    }
+
+    pub(super) async fn ask_within(
+        &self,
+        patience: Duration,
+        engine: &Engine,
+        image: &str,
+        namespace: &str,
+    ) -> Result<Manifest, Refusal> {
         let login = self.login(image, namespace);
         let login = login.as_ref().map(|(_, login)| login);
-        match (self.ask_as(engine, image, login).await, login) {
+        match (self.ask_as(patience, engine, image, login).await, login) {
             // Retry without the login, as a pull does.
             (Err(refusal), Some(_)) if refusal.is_final => {
-                let without = self.ask_as(engine, image, None).await;
+                let without = self.ask_as(patience, engine, image, None).await;
                 without.map_err(|_same| refusal)
             }
             (asked, _) => asked,
@@ -64,18 +79,23 @@ impl Images {
 
     pub(super) async fn ask_as(
         &self,
+        patience: Duration,
         engine: &Engine,
         image: &str,
         login: Option<&RegistryLogin>,
     ) -> Result<Manifest, Refusal> {
-        if !engine.is_podman {
-            return registry::ask(engine, image, login).await;
-        }
-        let access = Access {
-            login: login.cloned(),
-            ..self.access(engine, image, RegistryLogin::EVERYWHERE).await
+        let asked = async {
+            if !engine.is_podman {
+                return registry::ask(engine, image, login).await;
+            }
+            let access = Access {
+                login: login.cloned(),
+                ..self.access(engine, image, RegistryLogin::EVERYWHERE).await
+            };
+            Ok(self.ask_directly(image, access).await?)
         };
-        Ok(self.ask_directly(image, access).await?)
+        let answer = timeout(patience, asked).await;
+        answer.map_err(|_elapsed| Refusal::silence())?
     }
 
     async fn ask_directly(&self, image: &str, access: Access) -> Result<Manifest, TagError> {
@@ -85,9 +105,7 @@ impl Images {
             let registry = Registry::of(image, access).await;
             registry.resolve(reference, &self.manifests).await
         };
-        let answer = timeout(ASK, Box::pin(asked)).await;
-        let answer = answer.unwrap_or_else(|_elapsed| Err("it does not answer".into()));
-        answer.map_err(|error| TagError {
+        Box::pin(asked).await.map_err(|error| TagError {
             reason: format!("{}: {}", parts.registry(), error.reason),
             ..error
         })

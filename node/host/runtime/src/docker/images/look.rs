@@ -3,7 +3,7 @@
 use dunlin_state::model::ImageRef;
 
 use super::super::Engine;
-use super::registry::Refusal;
+use super::registry::{ASK_PATIENTLY, Refusal};
 use super::{Image, Images, with_tag};
 
 /// The content that an image tag refers to.
@@ -15,14 +15,19 @@ pub enum Found {
     Here(String),
     /// The image is not on this node, and its registry reports that it does not exist.
     Absent(String),
+    /// The registry did not answer in time, so it may have the image.
+    Silent(String),
     Unknown(String),
 }
 
 impl From<Refusal> for Found {
     fn from(refusal: Refusal) -> Self {
-        match refusal.is_absence() {
-            true => Self::Absent(refusal.reason),
-            false => Self::Unknown(refusal.reason),
+        if refusal.is_absence() {
+            Self::Absent(refusal.reason)
+        } else if refusal.is_silence {
+            Self::Silent(refusal.reason)
+        } else {
+            Self::Unknown(refusal.reason)
         }
     }
 }
@@ -33,7 +38,7 @@ pub enum Look {
     Here,
     /// On this node, and in the registry if the image is missing here, as Docker Compose does.
     HereFirst,
-    /// In the registry; if that fails, only an image that was built or loaded on this node counts.
+    /// In the registry; if it refuses or cannot be reached, only an image that was built or loaded on this node counts.
     RegistryFirst,
     /// On this node, after a pull of the tag.
     Pull,
@@ -50,12 +55,17 @@ impl Images {
     ) -> Found {
         let image = with_tag(image);
         let asked = match look {
-            Look::RegistryFirst => Some(self.ask(engine, &image, namespace).await),
+            Look::RegistryFirst => Some(
+                self.ask_within(ASK_PATIENTLY, engine, &image, namespace)
+                    .await,
+            ),
             Look::Here | Look::HereFirst | Look::Pull => None,
         };
-        if let Some(Ok(meaning)) = asked {
-            return Found::Registry(meaning.digest);
-        }
+        let refusal = match asked {
+            Some(Ok(meaning)) => return Found::Registry(meaning.digest),
+            Some(Err(refusal)) => Some(refusal),
+            None => None,
+        };
         let here = self.find(engine, &image).await.ok().flatten();
         if let Some(here) = &here {
             self.sightings.note(&image, here).await;
@@ -73,9 +83,10 @@ impl Images {
             }
             origin => origin,
         };
-        match (here, look, asked) {
+        match (here, look, refusal) {
+            (.., Some(refusal)) if refusal.is_silence => refusal.into(),
             // An image from an earlier pull says nothing about the tag's present content.
-            (Some(here), _, Some(Err(refusal))) => match origin(&here) {
+            (Some(here), _, Some(refusal)) => match origin(&here) {
                 Digest::None => own(&here),
                 Digest::Perhaps(_)
                     if !is_pulled(known) && (known.is_some() || refusal.is_final) =>
@@ -102,7 +113,7 @@ impl Images {
                 Digest::Perhaps(_) | Digest::None => own(&here),
             },
             (None, Look::Here, _) => Found::Unknown("it is not on this node".to_owned()),
-            (None, _, Some(Err(refusal))) => refusal.into(),
+            (None, _, Some(refusal)) => refusal.into(),
             (None, ..) => match self.ask(engine, &image, namespace).await {
                 Ok(meaning) => Found::Registry(meaning.digest),
                 Err(refusal) => {

@@ -14,6 +14,7 @@ use super::super::super::StartError;
 use super::super::kept::Kept;
 use super::super::{Engine, Inner};
 use super::Image;
+use super::registry::ASK;
 
 /// The table's file in the data directory. Without it, private images would be open to all after a restart.
 const FILE: &str = "private-images.json";
@@ -113,7 +114,7 @@ impl Inner {
             return Ok(());
         }
         let login = login.as_ref().map(|(_, login)| login);
-        let Err(refusal) = self.images.ask_as(engine, named, login).await else {
+        let Err(refusal) = self.images.ask_as(ASK, engine, named, login).await else {
             permits.close(image.id(), namespace, opener).await;
             return Ok(());
         };

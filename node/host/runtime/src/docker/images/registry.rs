@@ -22,6 +22,9 @@ const DEFAULT_SERVER: &str = "https://index.docker.io/v1/";
 /// Timeout for a registry to resolve a tag. Some need two round trips for a token first.
 pub(super) const ASK: Duration = Duration::from_secs(6);
 
+/// The same where only the registry can decide. Docker gives up on an unreachable one after 15 s, a client after 30 s.
+pub(super) const ASK_PATIENTLY: Duration = Duration::from_secs(20);
+
 /// The reason why a registry request failed.
 #[derive(Debug, Clone)]
 pub(super) struct Refusal {
@@ -40,6 +43,13 @@ impl Refusal {
             is_final: false,
             is_silence: false,
             had_login: false,
+        }
+    }
+
+    pub(super) fn silence() -> Self {
+        Self {
+            is_silence: true,
+            ..Self::transient("its registry does not answer")
         }
     }
 
@@ -134,10 +144,7 @@ pub(super) async fn pull(
     let login = login.map(|login| credentials(image, login));
     let mut progress = engine.client.create_image(Some(options), None, login);
     let first = tokio::time::timeout(patience, progress.next()).await;
-    let mut next = first.map_err(|_elapsed| Refusal {
-        is_silence: true,
-        ..Refusal::transient("its registry does not answer")
-    })?;
+    let mut next = first.map_err(|_elapsed| Refusal::silence())?;
     let mut layers = BTreeMap::new();
     while let Some(step) = next {
         let step = step.map_err(|error| Refusal::from(&error))?;
@@ -167,9 +174,7 @@ pub(super) async fn ask(
 ) -> Result<Manifest, Refusal> {
     let login = login.map(|login| credentials(image, login));
     let name = plain(image);
-    let asked = engine.client.inspect_registry_image(&name, login);
-    let answer = tokio::time::timeout(ASK, asked).await;
-    let answer = answer.map_err(|_elapsed| Refusal::transient("its registry does not answer"))?;
+    let answer = engine.client.inspect_registry_image(&name, login).await;
     let found = answer.map_err(|error| Refusal::from(&error))?;
     let digest = found.descriptor.digest;
     let digest =
