@@ -254,6 +254,45 @@ fn data_that_is_replaced_during_its_backup_is_not_saved() {
     assert_eq!(listed.len(), 1, "{listed:?}");
 }
 
+#[test]
+fn an_import_does_not_replace_data_that_has_arrived_during_its_upload() {
+    let place = tempfile::tempdir().expect("a directory");
+    let one = Daemon::start("n1", &[]);
+    one.ask(&["volume", "create", VOLUME]).expect(0, &[]);
+    let archive = place.path().join("archive");
+    let path = archive.to_string_lossy();
+    // More than a pipe and the streams hold, so that the node is reading when the write returns.
+    fs::write(file(&one), vec![b'a'; 32 << 20]).expect("it is written");
+    one.ask(&["volume", "export", VOLUME, "-o", &path])
+        .expect(0, &[]);
+    let slow = fs::read(&archive).expect("the archive");
+    fs::write(file(&one), "of a colleague").expect("it is written");
+    one.ask(&["volume", "export", VOLUME, "-o", &path])
+        .expect(0, &[]);
+
+    let pipe = place.path().join("pipe");
+    assert!(
+        Command::new("mkfifo")
+            .arg(&pipe)
+            .status()
+            .expect("it runs")
+            .success()
+    );
+    let import = |from: &str| one.ask(&["volume", "import", VOLUME, "--force", "-i", from]);
+    std::thread::scope(|scope| {
+        let importing = scope.spawn(|| import(&pipe.to_string_lossy()));
+        let mut upload = fs::File::create(&pipe).expect("the command reads it");
+        let (most, rest) = slow.split_at(31 << 20);
+        upload.write_all(most).expect("it is written");
+        import(&path).expect(0, &[]);
+        upload.write_all(rest).expect("it is written");
+        drop(upload);
+        let refused = importing.join().expect("it ends");
+        refused.expect(6, &["changed meanwhile"]);
+    });
+    assert_eq!(content(&one), "of a colleague");
+}
+
 /// A new cluster recovers the old one's state.
 fn recovered(one: &Daemon, address: &str, phrase: &str) {
     let sealed = one.directory.join("state").display().to_string();

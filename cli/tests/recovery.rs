@@ -252,6 +252,43 @@ fn a_recovery_names_the_constraints_that_it_drops() {
         .expect(0, &["p/db no longer has the constraint 'node.hostname"]);
 }
 
+/// A project that only a node with the label `disk=ssd` can run.
+fn project_for_ssd() -> String {
+    let tied = "db: {deploy: {placement: {constraints: [node.labels.disk == ssd]}}, ";
+    project("p", IDLE, "").replace("db: {", tied)
+}
+
+fn with_ssd(name: &str, first: &Daemon) -> Daemon {
+    let node = Daemon::start(name, &["--join", &first.ticket(), "--label", "disk=ssd"]);
+    until("a cluster of two", || first.sees(2) && node.sees(2));
+    node
+}
+
+#[test]
+fn data_is_restored_only_where_its_service_can_run() {
+    let shelf = Shelf::new();
+    let plain = shelf.cluster("n1");
+    let mut lost = with_ssd("n2", &plain);
+    shelf.deploy(&plain, &project_for_ssd());
+    write(&lost, "p/p_a", "rows");
+    run(&plain, "backup run p").expect(0, &[]);
+    lost.end();
+    until("the loss is known", || plain.sees(1));
+    run(&plain, "backup restore p").expect(6, &["can run the services", "disk"]);
+    run(&plain, "volume create --force p/a").expect(6, &["can run the services"]);
+    assert_eq!(read(&plain, "p/p_a"), "");
+    drop(plain);
+
+    let asked = shelf.cluster("n3");
+    let suitable = with_ssd("n4", &asked);
+    run(&asked, "backup recover").expect(0, &[]);
+    assert_eq!(read(&suitable, "p/p_a"), "rows");
+    until("the service runs", || {
+        let listed = run(&asked, "-n p ps").text;
+        listed.contains("n4") && listed.contains("ready")
+    });
+}
+
 #[test]
 fn a_recovery_is_not_whole_while_a_hasty_deploy_ignores_the_data() {
     let shelf = Shelf::new();

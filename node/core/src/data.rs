@@ -4,6 +4,7 @@
 
 pub mod adoption;
 pub mod backups;
+pub mod basis;
 pub mod create;
 pub mod drain;
 pub mod drivers;

@@ -227,6 +227,13 @@ def volumes(tab: Tab, node: Host, hosts: dict[str, Host]) -> None:
     tab.expect("shop/older" in node.ask("volume", "ls"), "the restored volume is not there")
 
     until("a standby copy", lambda: "standby copy" in node.ask("volume", "ls"))
+    node.ask("stop", "shop/db")
+    tab.open("/volumes/shop/shop_data")
+    node.ask("start", "shop/db")
+    tab.press("Restore", "Yes, restore", within="tr:has-text('standby')")
+    tab.shows("have changed meanwhile")
+    tab.expect("older copy" not in node.ask("volume", "ls"), "an old page has replaced the data in use")
+
     holder = next(line for line in node.ask("ps").splitlines() if "db.0" in line)
     lost = next(name for name in hosts if name in holder.split())
     hosts[lost].power_off()

@@ -80,7 +80,7 @@ pub(super) async fn run(args: &RestoreArgs, context: &mut Context) -> Result<Exi
             path: args.path.clone(),
             to,
             set: is_whole && !args.only,
-            also: None,
+            ..RestoreOrder::default()
         };
         let (_input, output) = context.client.restore(volume, &order).await?;
         let show = |WithSet { named, others }, context: &mut Context| {
@@ -161,7 +161,7 @@ fn report_undo(
     }
     let is_of_host = |one: &RestoredVolume| one.volume.kind().is_host_volume();
     if kept().any(is_of_host) && !earlier().any(is_of_host) {
-        context.out.note("the previous folders and files stay beside the new ones as PATH.before-TIME, or in .dunlin-replaced within a mount point, until you delete them")?;
+        context.out.note("the previous folders and files stay beside the new ones as PATH.before-TIME, or in .dunlin-replaced within a mount point or subvolume, until you delete them")?;
     }
     Ok(())
 }

@@ -7,7 +7,7 @@
 use dunlin_state::model::{NodeId, SlotId, VolumeId};
 use dunlin_trust::PublicKey;
 
-use super::{VolumeError, node_name};
+use super::{VolumeError, moves, node_name};
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::volumes::{continuity, only_its_host_answers};
 use crate::engine::Engine;
@@ -57,8 +57,12 @@ pub fn plan(
         return Err(error(volume.clone(), copy.name.clone()));
     }
     check_unused(engine, volume)?;
+    let on = node.unwrap_or_else(|| moves::new_home(engine, volume));
+    if node.is_none() {
+        moves::check_new_home(engine, volume, on)?;
+    }
     Ok(Creation::Empty {
-        on: node.unwrap_or_else(|| super::moves::new_home(engine, volume)),
+        on,
         superseded: copies.into_iter().map(|copy| copy.name).collect(),
     })
 }

@@ -121,6 +121,10 @@ pub enum VolumeError {
     HostAnswers(VolumeId, NodeName),
     #[error("{0} runs with volume {1}")]
     InUse(Box<SlotId>, VolumeId),
+    #[error("volume {0}, its host or its services have changed meanwhile; no data was replaced")]
+    Changed(VolumeId),
+    #[error("no node that answers can run the services of volume {0}, so nothing was changed: {1}")]
+    NoHome(VolumeId, Box<Self>),
 
     #[error("there is no backup target '{0}'")]
     NoTarget(TargetName),
@@ -174,9 +178,6 @@ impl VolumeError {
             Self::SameNode(..) | Self::LiveCompanion(..) | Self::OfDriver(..) => return None,
             Self::Survived(..) => "`dunlin backup restore` with --node replaces it",
             Self::NoData(_) => "`dunlin volume ls` lists the volumes of all namespaces",
-            Self::SeveralAside(..) | Self::NotAside(_) => {
-                "`dunlin volume ls` shows their ids for --at; --node names the data in the volume's directory"
-            }
             Self::NoOlderCopy(_) => "`dunlin volume ls` lists the copies",
             Self::NotLocal(_) => "try again",
             Self::AllowsEmpty(..) => "`dunlin drain` or constraints move them without it",
@@ -217,6 +218,10 @@ impl VolumeError {
             | Self::Aside(..)
             | Self::CopyAway(..)
             | Self::ExistingBackup(..)
+            | Self::Changed(_)
+            | Self::NoHome(..)
+            | Self::SeveralAside(..)
+            | Self::NotAside(_)
             | Self::Deleted(_) => return self.choice_hint(),
             Self::NewerStandby(..) => "`dunlin volume promote` takes the copy, --at ID the backup",
             Self::Pool(..) => "name a node of its pools, which `dunlin pool ls` shows",
@@ -262,6 +267,11 @@ impl VolumeError {
                 "name one, as in {}; `dunlin volume history {volume}` shows where each comes from",
                 command(volume, choices.first()?)
             ),
+            Self::SeveralAside(..) | Self::NotAside(_) => "`dunlin volume ls` shows their ids for --at; --node names the data in the volume's directory".to_owned(),
+            Self::Changed(volume) => {
+                format!("`dunlin volume history {volume}` shows its present copies")
+            }
+            Self::NoHome(..) => "wait for the node with the data, or deploy the services so that another can run them; --node takes a node anyway".to_owned(),
             Self::OtherCommand(volume, copy) => format!("use {}", command(volume, copy)),
             Self::Aside(volume, copy) => format!(
                 "to go back to it, stop its services and run `dunlin rollback {volume} --at {}`; --at with the id of a \

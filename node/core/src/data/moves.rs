@@ -8,11 +8,12 @@ use dunlin_state::model::{
     NodeId, ServiceKey, ServiceSpec, Slot, SlotId, VolumeId, VolumeKind, is_system_path,
 };
 
-use super::{VolumeError, active_on, node_name};
+use super::{VolumeError, active_on, history, node_name};
+use crate::cluster::liveness::NodeHealth;
 use crate::cluster::volumes::{Together, path_of_files, path_of_volume};
 use crate::engine::Engine;
 use crate::placement::together::named_node;
-use crate::placement::{Reason, Verdict};
+use crate::placement::{NodeView, Reason, Verdict, matches_constraints, resolve_runtime};
 
 type Result<T = ()> = std::result::Result<T, VolumeError>;
 
@@ -181,19 +182,44 @@ pub fn other_user<'a>(
 
 /// The node for a volume whose data is lost: this one, unless only another can run the volume's services.
 pub fn new_home(engine: &Engine, volume: &VolumeId) -> NodeId {
-    let (me, services) = (engine.me().node, engine.desired().services.iter());
-    let users = services.filter(|(key, service)| {
-        service.jobs.run.is_none() && volume.is_used_by(key, &service.spec.volumes)
-    });
-    let users = Vec::from_iter(users);
+    let me = engine.me().node;
     let fits = |node: &NodeId| {
         !engine.desired().is_of_other_site(*node, volume.namespace())
-            && users
-                .iter()
-                .all(|(key, service)| check_placement(engine, key, service, *node).is_ok())
+            && check_services(engine, volume, *node).is_ok()
     };
     let others = engine.reachable().map(|register| register.node);
     std::iter::once(me).chain(others).find(fits).unwrap_or(me)
+}
+
+/// Refuses to supersede an absent node's data on a node where its services cannot run. They would stay down even after
+/// the absent node has returned.
+pub fn check_new_home(engine: &Engine, volume: &VolumeId, node: NodeId) -> Result {
+    if history::active(engine, volume).is_none() {
+        return Ok(());
+    }
+    check_services(engine, volume, node)
+        .map_err(|error| VolumeError::NoHome(volume.clone(), Box::new(error)))
+}
+
+fn check_services(engine: &Engine, volume: &VolumeId, node: NodeId) -> Result {
+    let services = engine.desired().services.iter();
+    let mut users = services.filter(|(key, service)| {
+        service.jobs.run.is_none() && volume.is_used_by(key, &service.spec.volumes)
+    });
+    users.try_for_each(|(key, service)| check_placement(engine, key, service, node))
+}
+
+/// A node whose pools, labels and runtimes suit services that are not deployed yet, preferably this one.
+pub fn home_for(engine: &Engine, services: &[(ServiceKey, ServiceSpec)]) -> Option<NodeId> {
+    let suitable = engine.reachable().filter(|register| {
+        let report = &register.report;
+        let node = NodeView::conditions(register.node, report, NodeHealth::Alive, engine.desired());
+        services.iter().all(|(key, spec)| {
+            matches_constraints(spec, key, &node) && resolve_runtime(spec, &report.runtimes).is_ok()
+        })
+    });
+    let nodes = suitable.map(|register| register.node);
+    nodes.min_by_key(|node| *node != engine.me().node)
 }
 
 fn check_placement(engine: &Engine, key: &ServiceKey, service: &Service, to: NodeId) -> Result {

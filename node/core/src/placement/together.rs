@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use dunlin_state::desired::{Desired, Service};
 use dunlin_state::model::{
     Constraint, ConstraintOp, Mode, NodeId, ServiceKey, ServiceSpec, Slot, SlotId, Strategy,
+    VolumeMount, VolumeScope,
 };
 
 use super::score::{PREFERENCE_WEIGHT, SAME_SERVICE_WEIGHT};
@@ -240,14 +241,20 @@ fn seeks_company(key: &ServiceKey, service: &Service) -> bool {
 }
 
 fn keeps_data(key: &ServiceKey, service: &Service) -> bool {
-    !quorum::is_member(service) && has_one_replica(service) && has_data(key, &service.spec)
+    !quorum::is_member(service) && is_on_one_node(key, service) && has_data(key, &service.spec)
 }
 
-/// Excludes services with several replicas, which are meant to survive the loss of a node, and jobs, which end.
-fn has_one_replica(service: &Service) -> bool {
+/// Excludes jobs, which end, and replicas with data of their own, which are meant to survive the loss of a node.
+fn is_on_one_node(key: &ServiceKey, service: &Service) -> bool {
     let is_run = service.jobs.run.is_some();
     let most = service.most_replicas().max(service.replicas);
-    service.spec.mode == Mode::Replicated && !is_run && !service.is_job() && most == 1
+    let slot = first_slot(key);
+    let is_shared =
+        |mount: &VolumeMount| mount.scope == VolumeScope::Node && mount.pinning(&slot).is_some();
+    service.spec.mode == Mode::Replicated
+        && !is_run
+        && !service.is_job()
+        && (most == 1 || service.spec.volumes.iter().any(is_shared))
 }
 
 fn has_data(key: &ServiceKey, spec: &ServiceSpec) -> bool {

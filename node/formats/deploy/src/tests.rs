@@ -82,6 +82,7 @@ pub(crate) fn id(name: &str) -> NodeId {
 pub(crate) fn volume(name: &str, on: &str) -> Volume {
     Volume {
         name: None,
+        basis: None,
         volume: name.parse().unwrap(),
         used_by: Vec::new(),
         standbys: Vec::new(),

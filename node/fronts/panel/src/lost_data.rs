@@ -148,10 +148,15 @@ impl<'a> LostData<'a> {
     /// Empty if nothing can be recovered, or not by this user.
     pub(crate) fn button(&self, frame: &Frame) -> Html {
         let age = |at| words::span(frame.at.saturating_sub(at));
+        let volumes = self.volumes.iter();
+        let seen: Vec<&str> = volumes
+            .filter_map(|(volume, _)| volume.basis.as_deref())
+            .collect();
         html! {
             @if frame.person.may(Verb::Data, self.namespace) && self.volumes.iter().any(|(_, remedy)| !matches!(remedy, Remedy::None)) {
                 form.recover id={ "recover-" (self.namespace) "-" (self.node.short()) } method="post" action="/recover" {
                     (frame.token())
+                    (hidden("seen", seen.join(",")))
                     details.ask {
                         summary.button.long { "Recover " (self.namespace) }
                         @for (volume, remedy) in &self.volumes {

@@ -5,9 +5,11 @@ use dunlin_api::{HistoryCopy, ProjectKey, Volume, VolumeHistory};
 use dunlin_model::{BackupPolicy, CopyKind};
 use maud::{Html, html};
 
-use crate::forms::button;
+use crate::forms::{button, hidden};
 use crate::frame::{Frame, Screen};
-use crate::parts::{editor_path, project_path, prose, section, service_link, status, table, text};
+use crate::parts::{
+    confirmed, editor_path, project_path, prose, section, service_link, status, table, text,
+};
 use crate::state::State;
 use crate::volumes::{counting, place};
 use crate::words;
@@ -79,10 +81,10 @@ impl VolumePage {
             @if may_write {
                 div.links.gap {
                     @if self.is_lost() {
-                        (button(frame, ("empty", "Start without the data"), "", "Its services start with an empty volume. All present data stays unused, even if the host returns."))
+                        (self.replacing(frame, ("empty", "Start without the data"), "", "Its services start with an empty volume. All present data stays unused, even if the host returns."))
                     } @else if counting(volume).is_some() { (button(frame, ("backup", "Back up now"), "", "")) }
                     @if let Some(project) = &self.project { a.button href={ (editor_path(project)) "&open=backup#backup" } { "Schedule backups" } }
-                    @if volume.used_by.is_empty() { (button(frame, ("delete", "Delete"), "", "Delete the volume and its data? Its backups stay.")) }
+                    @if volume.used_by.is_empty() { (self.replacing(frame, ("delete", "Delete"), "", "Delete the volume and its data? Its backups stay.")) }
                 }
             }
             (section("history", "History", &format!("dunlin volume history {id}"), html! {
@@ -94,6 +96,24 @@ impl VolumePage {
         frame.page(Some(Screen::Volumes), &id.to_string(), false, content)
     }
 
+    /// A button that works only while the volume is as this page shows it.
+    fn replacing(
+        &self,
+        frame: &Frame,
+        (act, label): (&str, &str),
+        copy: &str,
+        question: &str,
+    ) -> Html {
+        html! {
+            form.one method="post" {
+                (frame.token())
+                (hidden("subject", copy))
+                @if let Some(basis) = &self.volume.basis { (hidden("seen", basis)) }
+                (confirmed(label, act, question))
+            }
+        }
+    }
+
     fn restore(&self, copy: &HistoryCopy, frame: &Frame) -> Html {
         let act = match copy.kind {
             CopyKind::Backup | CopyKind::SafetyBackup => "restore",
@@ -102,7 +122,7 @@ impl VolumePage {
             CopyKind::Active | CopyKind::Discarded => return html! {},
         };
         let age = words::ago(frame.at, copy.at);
-        button(
+        self.replacing(
             frame,
             (act, "Restore"),
             &copy.id,

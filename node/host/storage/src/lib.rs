@@ -14,5 +14,5 @@ pub use snapshot::{
 pub use transfer::{Snapshot, take_snapshots};
 pub use volumes::{
     Attachment, Gap, MountError, NewData, PathError, ProgressFile, VolumeRoot, copy_beside,
-    is_mount_point,
+    has_border,
 };

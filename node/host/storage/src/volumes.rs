@@ -31,7 +31,7 @@ pub use fault::PathError;
 pub use gaps::Gap;
 pub use of_host::NewData;
 pub use progress::ProgressFile;
-pub use replace::{copy_beside, is_mount_point};
+pub use replace::{copy_beside, has_border};
 
 /// Why a mount has no directory.
 #[derive(Debug, Error)]

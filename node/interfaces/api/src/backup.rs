@@ -314,6 +314,9 @@ pub struct RestoreOrder {
     /// commas. The node then finishes all of them without the client, and sends one result for each set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub then: Option<String>,
+    /// The `basis` of each volume as the caller saw it, separated by commas. The request is refused if one has changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub basis: Option<String>,
 }
 
 /// The result of a restore.

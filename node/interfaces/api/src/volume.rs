@@ -88,6 +88,10 @@ pub struct Volume {
     /// The short name of a folder or file, such as `shop/data`. The command line accepts it too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
+    /// Stands for the present state of the volume, its node and its services. A request that replaces or removes the
+    /// data can name it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub basis: Option<String>,
 }
 
 impl Volume {
@@ -289,6 +293,9 @@ pub struct VolumeTarget {
     /// For a removal: whether only older copies are removed.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub older: bool,
+    /// The `basis` of each volume as the caller saw it, separated by commas. The request is refused if one has changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub basis: Option<String>,
 }
 
 /// The destination of a volume move.

@@ -84,6 +84,7 @@ impl From<VolumeError> for Failure {
             | VolumeError::MixedSet(..)
             | VolumeError::LiveCompanion(..)
             | VolumeError::NotLocal(_)
+            | VolumeError::Changed(_)
             | VolumeError::PrimaryAlive(..)
             | VolumeError::PrimarySuspect(..)
             | VolumeError::NoStandby(..)

@@ -234,7 +234,7 @@ pub(crate) async fn link(server: &Data, volume: &VolumeId) -> Result<(), ErrorBo
         data: data.await?,
         parent: None,
     };
-    switch::activate(server, vec![new], Cause::Adopt)
+    switch::activate(server, vec![new], Cause::Adopt, switch::Replaced::default())
         .await
         .map(drop)
 }

@@ -254,17 +254,20 @@ pub(crate) fn deploy(saved: SavedService) -> [Command; 2] {
     spec.original = None;
     // The restored data has seen it already.
     spec.skip_hook();
-
-    let constraints = &mut spec.placement.constraints;
-    constraints.retain(|constraint| !constraint.is_about_names());
     [
         Command::Deploy {
             service: service.clone(),
-            spec: Box::new(spec),
+            spec: Box::new(without_nodes(spec)),
             replicas: Some(replicas),
         },
         Command::SetRunning { service, running },
     ]
+}
+
+pub(crate) fn without_nodes(mut spec: ServiceSpec) -> ServiceSpec {
+    let constraints = &mut spec.placement.constraints;
+    constraints.retain(|constraint| !constraint.is_about_names());
+    spec
 }
 
 /// Proposes the commands in as many batches as needed.

@@ -10,6 +10,7 @@ use dunlin_base::Failure;
 use dunlin_base::clock::wall_millis;
 use dunlin_base::handle::Unanswered;
 use dunlin_core::data::switch::{Content, Switch, plan};
+use dunlin_core::data::{VolumeError, is_per_node};
 use dunlin_core::engine::Engine;
 use dunlin_core::io::VolumeEvent;
 use dunlin_state::model::{Cause, CopyKind, KeptData, Lineage, VolumeId, VolumeKind};
@@ -17,6 +18,7 @@ use dunlin_storage::archive::{Exchange, kept_path, record_kept};
 use dunlin_storage::{NewData, VolumeRoot};
 use tokio::time::{Instant, sleep};
 
+use crate::operations::backups::Lines;
 use crate::paths::checks;
 use crate::standby::folders;
 use crate::volume::{blocking, delete, failed, unanswered};
@@ -34,6 +36,32 @@ pub(crate) struct Incoming {
     pub(crate) parent: Option<(Lineage, Option<u64>)>,
 }
 
+/// The data that was active when a slow replacement began. Only that data may be replaced.
+#[derive(Default)]
+pub(crate) struct Replaced {
+    volumes: Vec<VolumeId>,
+    lines: Lines,
+}
+
+impl Replaced {
+    pub(crate) async fn now(server: &Data, volumes: Vec<VolumeId>) -> Result<Self, ErrorBody> {
+        let lines = Lines::of(server, volumes.clone()).await;
+        let lines = lines.map_err(|failure| failure.0)?;
+        Ok(Self { volumes, lines })
+    }
+
+    fn check(&self, engine: &Engine) -> Result<(), VolumeError> {
+        // Each node of a global service has its own line.
+        let has_changed = |volume: &&VolumeId| {
+            self.lines.has_changed(engine, volume) && !is_per_node(engine, volume)
+        };
+        match self.volumes.iter().find(has_changed) {
+            Some(volume) => Err(VolumeError::Changed(volume.clone())),
+            None => Ok(()),
+        }
+    }
+}
+
 pub(crate) struct Change {
     pub(crate) volume: VolumeId,
     pub(crate) content: Content,
@@ -46,6 +74,7 @@ pub(crate) async fn activate(
     server: &Data,
     all: Vec<Incoming>,
     cause: Cause,
+    replaced: Replaced,
 ) -> Result<bool, ErrorBody> {
     let changes = all.iter().map(|new| Change {
         volume: new.volume.clone(),
@@ -61,7 +90,7 @@ pub(crate) async fn activate(
         files.try_for_each(|(data, volume)| VolumeRoot::check_incoming(data, volume))
     };
     let done = match blocking("nothing was changed", check).await {
-        Ok(()) => perform(server, changes.collect()).await,
+        Ok(()) => replace(server, changes.collect(), replaced).await,
         Err(body) => Err(body),
     };
     if done.is_err() {
@@ -74,6 +103,14 @@ pub(crate) async fn activate(
 
 /// Returns whether data was kept for a rollback.
 pub(crate) async fn perform(server: &Data, changes: Vec<Change>) -> Result<bool, ErrorBody> {
+    replace(server, changes, Replaced::default()).await
+}
+
+async fn replace(
+    server: &Data,
+    changes: Vec<Change>,
+    replaced: Replaced,
+) -> Result<bool, ErrorBody> {
     let server = server.clone();
     // A caller that leaves must not leave the volumes locked or half exchanged.
     let work = tokio::spawn(async move {
@@ -90,7 +127,7 @@ pub(crate) async fn perform(server: &Data, changes: Vec<Change>) -> Result<bool,
                     checks::replacement(&server, volume, NewData::At(data)).await?;
                 }
             }
-            let keeps = exchange(&server, changes).await?;
+            let keeps = exchange(&server, changes, replaced).await?;
             for volume in &active {
                 let hint = "the service does not start until that is mended; `dunlin rollback` of the volume goes back";
                 folders::publish(&server, volume, "")
@@ -106,7 +143,11 @@ pub(crate) async fn perform(server: &Data, changes: Vec<Change>) -> Result<bool,
     work.await.map_err(|panic| failed(&panic))?
 }
 
-async fn exchange(server: &Data, changes: Vec<Change>) -> Result<bool, ErrorBody> {
+async fn exchange(
+    server: &Data,
+    changes: Vec<Change>,
+    replaced: Replaced,
+) -> Result<bool, ErrorBody> {
     let Some(first) = changes.first().map(|change| change.volume.clone()) else {
         return Ok(false);
     };
@@ -116,7 +157,9 @@ async fn exchange(server: &Data, changes: Vec<Change>) -> Result<bool, ErrorBody
         .collect();
     let planned = server.engine.ask(move |engine| {
         (
-            plan(engine, &asked, wall_millis()),
+            replaced
+                .check(engine)
+                .and_then(|()| plan(engine, &asked, wall_millis())),
             Exchange::new(&first, &engine.report().volumes),
         )
     });

@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::backup::patiently;
 use crate::paths::checks;
-use crate::switch::{self, Change, Incoming};
+use crate::switch::{self, Change, Incoming, Replaced};
 use crate::{Data, copies, older, standby};
 
 pub struct Order {
@@ -224,6 +224,7 @@ async fn import(
     from: impl AsyncRead + Unpin,
     to: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(), ErrorBody> {
+    let replaced = Replaced::now(server, vec![order.volume.clone()]).await?;
     let (sender, archive) = pieces();
     let root = server.volumes.root().to_owned();
     let mut unpacking = spawn_blocking(move || {
@@ -260,9 +261,12 @@ async fn import(
         data: new,
         parent: None,
     };
-    patiently(to, switch::activate(server, vec![new], Cause::Import))
-        .await
-        .map(drop)
+    patiently(
+        to,
+        switch::activate(server, vec![new], Cause::Import, replaced),
+    )
+    .await
+    .map(drop)
 }
 
 /// Deletes data that is not a volume's current data. Leftovers are deleted at the next start.
@@ -296,7 +300,7 @@ async fn create(server: &Data, volume: &VolumeId) -> Result<(), ErrorBody> {
         data: new,
         parent: None,
     };
-    switch::activate(server, vec![new], Cause::Create)
+    switch::activate(server, vec![new], Cause::Create, Replaced::default())
         .await
         .map(drop)
 }

@@ -23,6 +23,7 @@ pub(super) async fn show(
     // A deleted volume still has its history.
     let deleted = Volume {
         name: None,
+        basis: None,
         volume: id.clone(),
         used_by: Vec::new(),
         copies: Vec::new(),
@@ -66,10 +67,15 @@ pub(super) async fn act(
 ) -> Answer<Response> {
     let (id, api): (VolumeId, _) = (reader.target(&path)?, &reader.api);
     let (page, copy) = (volume_path(&id), fields.given("subject"));
-    let forced = VolumeTarget {
-        force: true,
-        copy: copy.clone(),
+    let seen = VolumeTarget {
+        basis: fields.given("seen"),
         ..VolumeTarget::default()
+    };
+    // Only the state that the page has shown justifies the force.
+    let forced = VolumeTarget {
+        force: seen.basis.is_some(),
+        copy: copy.clone(),
+        ..seen.clone()
     };
     let done = match fields.get("do") {
         "backup" => return back_up(reader, &id, &page).await,
@@ -77,6 +83,7 @@ pub(super) async fn act(
             let order = RestoreOrder {
                 id: copy,
                 set: true,
+                basis: seen.basis,
                 ..RestoreOrder::default()
             };
             return progress(
@@ -89,11 +96,8 @@ pub(super) async fn act(
         }
         "promote" => api.query::<op::PromoteVolume>(&id, &forced).await.map(drop),
         "undo" => return super::rollback::volume(&reader, &id, &fields).await,
-        "empty" => {
-            reader.or_trouble(check_lost(api, &id).await)?;
-            api.query::<op::CreateVolume>(&id, &forced).await.map(drop)
-        }
-        "delete" => api.ask::<op::RemoveVolume>(&id).await.map(drop),
+        "empty" => api.query::<op::CreateVolume>(&id, &forced).await.map(drop),
+        "delete" => api.query::<op::RemoveVolume>(&id, &seen).await.map(drop),
         other => Err(unknown(other)),
     };
     reader.or_trouble(done)?;
@@ -131,7 +135,7 @@ pub(super) async fn act_in_list(Posted(reader, fields): Posted) -> Answer<Respon
     }
 }
 
-/// A page may be old: the host may be back, or a colleague may have recovered the data.
+/// A page may be old. Each request checks that too, but a refusal of the last would leave a project half recovered.
 async fn check_lost(api: &Api, id: &VolumeId) -> Result<(), ErrorBody> {
     match api
         .ask::<op::Volume>(id)
@@ -165,6 +169,7 @@ pub(super) async fn recover(Posted(reader, fields): Posted) -> Answer<Response> 
         also,
         node,
         at: Some(reader.frame.at),
+        basis: fields.given("seen"),
         ..RestoreOrder::default()
     };
     progress(
@@ -195,6 +200,7 @@ async fn promote(api: &Api, fields: &Fields) -> Result<(Vec<VolumeId>, Option<St
                 &id,
                 &VolumeTarget {
                     node: node.clone(),
+                    basis: fields.given("seen"),
                     ..VolumeTarget::default()
                 },
             )

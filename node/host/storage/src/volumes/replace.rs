@@ -6,12 +6,12 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use dunlin_state::model::{HostLayout, HostVolume};
-use rustix::fs::{Access, access};
+use rustix::fs::{Access, access, statvfs};
 use serde::{Deserialize, Serialize};
 
 use super::PathError;
@@ -21,6 +21,8 @@ use crate::archive::{Attributes, discard, list, sync};
 use crate::snapshot::{fits, needed};
 use crate::transfer::copy_idle;
 use crate::transfer::folder::rename_to_free;
+
+const TRIAL: &str = ".dunlin-trial";
 
 const COMPOSE_FILES: [&str; 4] = [
     "compose.yaml",
@@ -103,26 +105,58 @@ pub(super) fn check(path: &Path, from: &Path, bytes: &dyn Fn() -> u64) -> Result
     if let Some(closed) = changed.find(|one| access(one, Access::WRITE_OK).is_err()) {
         return Err(PathError::ReadOnly(closed));
     }
-    match (table.around(from) != table.around(path)).then(bytes) {
-        Some(bytes) if !fits(near, bytes) => {
+    let room = if is_folder(path) { path } else { near };
+    let is_copied = table.around(from) != table.around(path) || !share_room(from, room)?;
+    match is_copied.then(bytes) {
+        Some(bytes) if !fits(room, bytes) => {
             Err(PathError::NoRoom(path.to_owned(), needed(bytes) >> 20))
         }
         _ => Ok(()),
     }
 }
 
-/// Whether a path without links is a mount point; blocking.
-pub fn is_mount_point(path: &Path) -> io::Result<bool> {
-    Ok(MountTable::read()?.around(path) == path)
+/// Within one mount, a Btrfs subvolume has its own device number, and a folder with a quota its own size.
+fn share_room(one: &Path, other: &Path) -> io::Result<bool> {
+    Ok(one.metadata()?.dev() == other.metadata()?.dev()
+        && statvfs(one)?.f_blocks == statvfs(other)?.f_blocks)
 }
 
-/// A name on the disk of `path`, and outside its data.
+/// Whether Linux refuses to rename entries between a folder and its parent; blocking. It does for a mount point, a Btrfs
+/// subvolume and a project quota, so this tries it with an empty file. The path has no links.
+pub fn has_border(path: &Path) -> io::Result<bool> {
+    if MountTable::read()?.around(path) == path {
+        return Ok(true);
+    }
+    if !is_folder(path) {
+        return Ok(false);
+    }
+    let name = path.file_name().unwrap_or_default().display();
+    let outer = path.with_file_name(format!("{TRIAL}-{name}"));
+    let inner = path.join(TRIAL);
+    let clean = || {
+        for file in [&outer, &inner] {
+            let _missing = fs::remove_file(file);
+        }
+    };
+    // A crash may have left one.
+    clean();
+    File::create_new(&outer)?;
+    let renamed = rename_to_free(&outer, &inner).and_then(|()| rename_to_free(&inner, &outer));
+    clean();
+    match renamed {
+        Ok(()) => Ok(false),
+        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => Ok(true),
+        Err(error) => Err(error),
+    }
+}
+
+/// A name outside the data of `path`, to which its entries can be renamed.
 fn beside(path: &Path, prefix: &str, suffix: &str) -> Result<PathBuf, PathError> {
     let name = format!(
         "{prefix}{}{suffix}",
         path.file_name().unwrap_or_default().display()
     );
-    if !is_mount_point(path)? {
+    if !has_border(path)? {
         return Ok(path.with_file_name(name));
     }
     let inner = path.join(HostVolume::REPLACED);

@@ -189,7 +189,8 @@ impl Run<'_> {
                 .ask(move |engine| records.restore_leftovers(engine.desired()));
             patiently(to, self.propose(leftovers.await.map_err(unanswered)?)).await?;
         }
-        self.restore_volumes(sets, to).await?;
+        self.restore_volumes(sets, &document.state.services, to)
+            .await?;
         patiently(to, self.finish(document.state, desired)).await?;
         patiently(to, self.propose(of_git)).await?;
         patiently(to, self.record(&self.report.lacking)).await?;

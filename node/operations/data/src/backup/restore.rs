@@ -13,7 +13,7 @@ use dunlin_core::data::{history, rollback};
 use dunlin_state::model::{Cause, SlotId, VolumeId, VolumeKind};
 use dunlin_state::windows::in_words;
 use dunlin_storage::archive::{discard, exact, scratch, sync};
-use dunlin_storage::{NewData, copy_beside, is_mount_point};
+use dunlin_storage::{NewData, copy_beside, has_border};
 use tokio::io::AsyncWrite;
 use tokio::task::spawn_blocking;
 
@@ -22,7 +22,7 @@ use super::save::{lines_here, save};
 use super::{mark, note, part, patiently};
 use crate::Data;
 use crate::paths::checks;
-use crate::switch::{Incoming, activate};
+use crate::switch::{Incoming, Replaced, activate};
 use crate::volume::{failed, unanswered};
 
 /// A folder beside the volumes, which is deleted when it is dropped.
@@ -65,11 +65,9 @@ pub(super) async fn restore(
     {
         return Ok(vec![graft(server, &order.backup, path, to).await?]);
     }
-    check_free(
-        server,
-        all.iter().map(|(volume, _)| (*volume).clone()).collect(),
-    )
-    .await?;
+    let volumes: Vec<VolumeId> = all.iter().map(|(volume, _)| (*volume).clone()).collect();
+    check_free(server, volumes.clone()).await?;
+    let replaced = Replaced::now(server, volumes).await?;
     for (volume, backup) in &all {
         checks::replacement(server, volume, NewData::Expected(backup.bytes)).await?;
     }
@@ -92,7 +90,7 @@ pub(super) async fn restore(
             parent,
         })
         .collect();
-    let kept = patiently(to, activate(server, incoming, Cause::Restore)).await?;
+    let kept = patiently(to, activate(server, incoming, Cause::Restore, replaced)).await?;
     for one in &mut restored {
         one.kept = kept;
         if one.volume == one.backup.volume {
@@ -132,10 +130,10 @@ async fn graft(
     let (new, written) = patiently(to, fetch(server, backup, path, true)).await?;
     let (place, path) = (server.volumes.path(&backup.volume), PathBuf::from(path));
     let asked = (place.clone(), path.clone(), new.0.clone());
-    // In a mount point, the file is staged where a running container could tamper with it.
+    // Behind a border, the file is staged where a running container could tamper with it.
     let is_single = spawn_blocking(move || {
         part::is_single_file(&asked.0, &asked.1, &asked.2)
-            && matches!(is_mount_point(&asked.0), Ok(false))
+            && matches!(has_border(&asked.0), Ok(false))
     });
     let needs_stop = !is_single.await.map_err(|panic| failed(&panic))?;
     if needs_stop {

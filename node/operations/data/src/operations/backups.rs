@@ -6,7 +6,7 @@ mod updates;
 
 use dunlin_base::streams::BackupReason;
 use dunlin_core::data::backups::ProjectSet;
-use dunlin_core::data::is_per_node;
+use dunlin_core::data::{basis, is_per_node};
 use futures::{StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use dunlin_base::{Answer, ByteStream, Call, Caller, Failure, Upload};
 use dunlin_core::data::backups::is_removed;
 use dunlin_core::data::backups::saved_with;
 use dunlin_core::data::create::mounting;
-use dunlin_core::data::moves::new_home;
+use dunlin_core::data::moves::{check_new_home, new_home};
 use dunlin_core::data::promote::check_no_newer_standby;
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
@@ -28,6 +28,7 @@ use tokio::time::timeout;
 
 pub use self::guard::{check_deploy, check_start};
 pub use self::targets::{add, rekey, remove, replace, schedule, targets, update};
+pub(crate) use self::updates::restore_on;
 pub use self::updates::{
     Lines, before_undone_update, before_update, check_restores, restore_first,
 };
@@ -345,10 +346,7 @@ async fn choose(
     order: &RestoreOrder,
 ) -> Answer<Vec<Backup>> {
     let mut set = listing.choose(context, volume, order).await?;
-    for name in order.also.iter().flat_map(|names| names.split(',')) {
-        let other: VolumeId = format!("{}/{name}", volume.namespace())
-            .parse()
-            .map_err(bad)?;
+    for other in also_restored(volume, order)? {
         if set.iter().all(|backup| backup.volume != other) {
             set.extend(listing.choose(context, &other, order).await?);
         }
@@ -436,6 +434,7 @@ fn destination(
     order: &RestoreOrder,
 ) -> Result<Destination, Failure> {
     dunlin_core::data::drivers::check(engine.desired(), volume)?;
+    check_basis(engine, volume, order)?;
     let copies = engine
         .volumes()
         .into_iter()
@@ -488,6 +487,9 @@ fn destination(
     }
     if order.to.is_none() && order.node.is_none() {
         dunlin_core::data::promote::check_not_survived(engine, volume, node)?;
+        if active.is_none() {
+            check_new_home(engine, volume, node)?;
+        }
     }
     if order.path.is_some() && active.is_some_and(|active| active != node) {
         let text = format!(
@@ -499,6 +501,19 @@ fn destination(
         ));
     }
     Ok(place(engine, node, &name))
+}
+
+fn check_basis(engine: &Engine, volume: &VolumeId, order: &RestoreOrder) -> Answer<()> {
+    for volume in [vec![volume.clone()], also_restored(volume, order)?].concat() {
+        basis::check(engine, &volume, order.basis.as_deref())?;
+    }
+    Ok(())
+}
+
+fn also_restored(volume: &VolumeId, order: &RestoreOrder) -> Answer<Vec<VolumeId>> {
+    let names = order.also.iter().flat_map(|names| names.split(','));
+    let others = names.map(|name| format!("{}/{name}", volume.namespace()).parse());
+    others.map(|other| other.map_err(bad)).collect()
 }
 
 const NAME_THE_NODE: &str =

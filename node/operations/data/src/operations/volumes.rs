@@ -19,7 +19,7 @@ use dunlin_base::views::standbys;
 use dunlin_base::{Answer, ByteStream, Call, Caller, Failure, Upload};
 use dunlin_core::data::create::{self, Creation};
 use dunlin_core::data::promote::{self, Pick};
-use dunlin_core::data::{VolumeError, drivers, history, older, protection, remove};
+use dunlin_core::data::{VolumeError, basis, drivers, history, older, protection, remove};
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
 use dunlin_state::model::{NodeId, VolumeId, VolumeKind};
@@ -46,7 +46,7 @@ pub async fn list(context: &Data, call: Call<op::Volumes>) -> Answer<VolumeList>
         .ask(|engine| {
             let mut volumes: Vec<_> = all(engine)
                 .into_iter()
-                .map(|volume| with_protection(engine, volume))
+                .map(|volume| with_details(engine, volume))
                 .collect();
             volumes.extend(only_copied(engine, &volumes));
             volumes.sort_by(|a, b| a.volume.cmp(&b.volume));
@@ -74,7 +74,7 @@ pub async fn inspect(context: &Data, call: Call<op::Volume>) -> Answer<Volume> {
     let volume = call.target;
     let found = context
         .engine
-        .ask(move |engine| Ok(with_protection(engine, find(engine, &volume)?)));
+        .ask(move |engine| Ok(with_details(engine, find(engine, &volume)?)));
     found.await?
 }
 
@@ -83,6 +83,7 @@ pub async fn create(context: &Data, call: Call<op::CreateVolume>) -> Answer<Volu
     let (caller, volume, target) = (call.caller, call.target, call.query);
     let asked = volume.clone();
     let planned = context.engine.ask(move |engine| {
+        basis::check(engine, &asked, target.basis.as_deref())?;
         let plan = create::plan(engine, &asked, named_node(engine, &target)?, target.force)?;
         Answer::Ok(match plan {
             Creation::Exists(name) => (name, None, Vec::new()),
@@ -198,6 +199,7 @@ pub async fn promote(context: &Data, call: Call<op::PromoteVolume>) -> Answer<Vo
         let (volume, target) = (volume.clone(), target.clone());
         let is_last = until <= Instant::now();
         let planned = context.engine.ask(move |engine| {
+            basis::check(engine, &volume, target.basis.as_deref())?;
             let pick = pick(engine, &target)?;
             older::check_promotion(engine, &volume, pick, target.force)?;
             let lost = match promote::lost_primary(engine, &volume, target.force) {
@@ -320,6 +322,7 @@ pub fn all(engine: &Engine) -> Vec<Volume> {
         let counts = copy.counts && history::active(engine, &volume).is_some();
         let entry = volumes.entry(volume.clone()).or_insert_with(|| Volume {
             name: short_name(engine, &volume),
+            basis: None,
             used_by: remove::users(engine, &volume),
             protection: None,
             standbys: standbys::of(engine, &volume),
@@ -449,6 +452,7 @@ fn destination(
     target: &VolumeTarget,
 ) -> Result<Destination, Failure> {
     drivers::check(engine.desired(), volume)?;
+    basis::check(engine, volume, target.basis.as_deref())?;
     let known = find(engine, volume).ok();
     let home = known.as_ref().and_then(|known| known.copies.first());
     if let Some(copy) = home.filter(|_| !target.force) {
@@ -494,7 +498,8 @@ fn act_on(volume: &VolumeId, act: VolumeAct) -> StreamRequest {
     StreamRequest::Volume { volume, act }
 }
 
-fn with_protection(engine: &Engine, mut volume: Volume) -> Volume {
+fn with_details(engine: &Engine, mut volume: Volume) -> Volume {
+    volume.basis = Some(basis::of(engine, &volume.volume));
     volume.protection =
         protection::of(engine, &volume.volume, wall_millis()).map(|found| VolumeProtection {
             safe_at: found.safe_at,
@@ -528,6 +533,7 @@ pub fn only_copied(engine: &Engine, held: &[Volume]) -> Vec<Volume> {
         .into_iter()
         .map(|volume| Volume {
             name: None,
+            basis: Some(basis::of(engine, volume)),
             volume: volume.clone(),
             used_by: remove::users(engine, volume),
             copies: Vec::new(),

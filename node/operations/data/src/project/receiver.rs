@@ -18,7 +18,7 @@ use crate::Data;
 use crate::backup::Scratch;
 use crate::paths::checks;
 use crate::pause::{Peer, lost};
-use crate::switch::{Incoming, activate};
+use crate::switch::{Incoming, Replaced, activate};
 use crate::volume::blocking;
 
 /// The leader's last message. Volumes whose data stems from one moment are rolled back together.
@@ -39,6 +39,8 @@ pub(super) async fn serve(
     for part in parts {
         checks::replacement(server, &part.volume, NewData::Expected(0)).await?;
     }
+    let volumes = parts.iter().map(|part| part.volume.clone());
+    let replaced = Replaced::now(server, volumes.collect()).await?;
     leader.send(&()).await?;
     let staged = stage(server, leader, parts, inbox).await?;
     for (part, data) in parts.iter().zip(&staged) {
@@ -54,7 +56,7 @@ pub(super) async fn serve(
             .remove(&part.volume)
             .map(|line| (line, Some(origin.at))),
     });
-    activate(server, incoming.collect(), Cause::Restore).await?;
+    activate(server, incoming.collect(), Cause::Restore, replaced).await?;
     leader.send(&()).await
 }
 

@@ -77,6 +77,23 @@ fn databases_that_are_deployed_at_once_go_to_one_node_and_projects_to_several() 
 }
 
 #[test]
+fn replicas_that_share_a_volume_stay_with_the_other_data() {
+    let mut cluster = TestCluster::new(3);
+    for project in ["shop", "blog", "wiki", "mail"] {
+        let db = format!("{project}-db");
+        let web = format!("{project}-web");
+        cluster.edit(|desired| {
+            let services = &mut desired.services;
+            services.insert(key(&db), service(database(project, &db), 1));
+            services.insert(key(&web), service(database(project, &web), 2));
+        });
+        let run = |cluster: &TestCluster| cluster.is_exact(&db) && cluster.is_exact(&web);
+        cluster.run_until(5_000, run).unwrap();
+        assert_eq!(nodes(&cluster, &[&db, &web]).len(), 1, "{project}");
+    }
+}
+
+#[test]
 fn many_projects_at_one_moment_are_not_torn_apart() {
     let mut cluster = TestCluster::new(5);
     let projects: Vec<String> = (0..20).map(|n| format!("p{n}")).collect();

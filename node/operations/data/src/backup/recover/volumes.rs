@@ -2,9 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_api::{Backup, ErrorBody, RestoredVolume};
-use dunlin_base::streams::Restore;
+use dunlin_api::{Backup, ErrorBody, RestoredVolume, SavedService};
+use dunlin_base::Answer;
+use dunlin_base::nodes::place;
+use dunlin_base::streams::{Destination, Restore};
 use dunlin_core::data::backups::{AwaitedVolumes, Stored, recovery::Plan};
+use dunlin_core::data::history;
+use dunlin_core::data::moves::home_for;
+use dunlin_core::engine::Engine;
 use dunlin_state::model::{INSTANCE_MARK, Lineage, ServiceKey, Slot, SlotId, VolumeId};
 use tokio::io::AsyncWrite;
 
@@ -12,6 +17,9 @@ use super::{Run, needed_by};
 use crate::backup::restore::restore;
 use crate::backup::state::Document;
 use crate::backup::{names, note, patiently};
+use crate::operations::backups::restore_on;
+use crate::operations::volumes::heard;
+use crate::saved_state::without_nodes;
 use crate::volume::{failed, unanswered};
 
 fn is_of_site(volume: &VolumeId) -> bool {
@@ -66,6 +74,7 @@ impl Run<'_> {
     pub(super) async fn restore_volumes(
         &mut self,
         sets: &[Vec<&Stored>],
+        services: &[SavedService],
         to: &mut (impl AsyncWrite + Unpin),
     ) -> Result<(), ErrorBody> {
         let trust = self
@@ -84,7 +93,8 @@ impl Run<'_> {
                 .iter()
                 .all(|volume| trust.may_run(me, volume.namespace()))
             {
-                self.restore(self.listing.backups_of(set), to).await;
+                let home = self.home_of(&volumes, services).await?;
+                self.restore(self.listing.backups_of(set), &home, to).await;
                 continue;
             }
             // The other sites run while one waits for its device.
@@ -186,7 +196,60 @@ impl Run<'_> {
         }
     }
 
-    async fn restore(&mut self, mut set: Vec<Backup>, to: &mut (impl AsyncWrite + Unpin)) {
+    /// The node for a set of volumes: one that can run all services with data in their namespace, else those that use
+    /// the set, else this node.
+    async fn home_of(
+        &self,
+        volumes: &[VolumeId],
+        services: &[SavedService],
+    ) -> Result<Destination, ErrorBody> {
+        let users_of = |is_meant: &dyn Fn(&VolumeId) -> bool| -> Vec<_> {
+            let users = services.iter();
+            users
+                .filter(|saved| needed_by(saved).iter().any(is_meant))
+                .map(|saved| (saved.service.clone(), without_nodes(saved.spec.clone())))
+                .collect()
+        };
+        let namespace = volumes.first().map(VolumeId::namespace);
+        let neighbours = users_of(&|volume| Some(volume.namespace()) == namespace);
+        let users = users_of(&|volume| volumes.contains(volume));
+        let chosen = self.server.engine.ask(move |engine| {
+            let node = home_for(engine, &neighbours).or_else(|| home_for(engine, &users));
+            place(engine, node.unwrap_or(engine.me().node), "")
+        });
+        chosen.await.map_err(unanswered)
+    }
+
+    async fn restore_at(
+        &self,
+        order: Restore,
+        home: &Destination,
+        to: &mut (impl AsyncWrite + Unpin),
+    ) -> Result<Vec<RestoredVolume>, ErrorBody> {
+        if home.node == self.server.node {
+            return restore(self.server, &order, to).await;
+        }
+        let elsewhere = async {
+            let restored = restore_on(self.server, self.caller, home, order).await?;
+            let volumes: Vec<_> = restored.iter().map(|one| one.volume.clone()).collect();
+            // The services that follow must not begin with empty volumes.
+            let is_known = move |engine: &Engine| {
+                let mut all = volumes.iter();
+                all.all(|volume| history::active(engine, volume).is_some())
+            };
+            heard(self.server, is_known).await?;
+            Answer::Ok(restored)
+        };
+        let restored = patiently(to, Box::pin(elsewhere)).await;
+        restored.map_err(|failure| failure.0)
+    }
+
+    async fn restore(
+        &mut self,
+        mut set: Vec<Backup>,
+        home: &Destination,
+        to: &mut (impl AsyncWrite + Unpin),
+    ) {
         let volumes: Vec<_> = set.iter().map(|backup| backup.volume.clone()).collect();
         let lacking = set
             .iter()
@@ -199,7 +262,7 @@ impl Run<'_> {
         } else if self.is_dry {
             let planned = |backup: Backup| RestoredVolume {
                 volume: backup.volume.clone(),
-                node_name: self.server.name.clone(),
+                node_name: home.name.clone(),
                 files: backup.files,
                 bytes: backup.bytes,
                 backup,
@@ -213,17 +276,13 @@ impl Run<'_> {
                 foreign: false,
                 ..set.remove(0)
             };
-            restore(
-                self.server,
-                &Restore {
-                    volume: backup.volume.clone(),
-                    backup,
-                    path: None,
-                    with: set,
-                },
-                to,
-            )
-            .await
+            let order = Restore {
+                volume: backup.volume.clone(),
+                backup,
+                path: None,
+                with: set,
+            };
+            self.restore_at(order, home, to).await
         };
         match restored {
             Ok(restored) => self.report.volumes.extend(restored),

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dunlin_api::{Backup, ErrorBody, ErrorCode, RestoreOrder, VolumeTarget, WithSet};
+use dunlin_api::{
+    Backup, ErrorBody, ErrorCode, RestoreOrder, RestoredVolume, VolumeTarget, WithSet,
+};
 use dunlin_base::handle::Safeguard;
 use dunlin_base::streams::frames::Frames;
 use dunlin_base::streams::{BackupReason, BackupRequest, Destination, Restore, StreamRequest};
@@ -228,15 +230,21 @@ pub async fn restore_first(context: &Data, caller: &Caller, left: &mut Vec<Backu
         path: None,
         with,
     };
-    perform(
-        context,
-        caller,
-        &to,
-        BackupRequest::Restore(Box::new(restore)),
-    )
-    .await?;
+    restore_on(context, caller, &to, restore).await?;
     *left = rest;
     Ok(())
+}
+
+pub(crate) async fn restore_on(
+    context: &Data,
+    caller: &Caller,
+    to: &Destination,
+    restore: Restore,
+) -> Answer<Vec<RestoredVolume>> {
+    let request = BackupRequest::Restore(Box::new(restore));
+    let answer = perform(context, caller, to, request).await?;
+    let WithSet { named, others } = serde_json::from_slice(&answer).map_err(bad)?;
+    Ok([vec![named], others].concat())
 }
 
 /// The lineage of each volume before an operation. It tells the next daemon which volumes are done: a second restore

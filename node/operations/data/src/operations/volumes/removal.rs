@@ -3,7 +3,7 @@
 use dunlin_api::{ErrorCode, VolumeRemoval, op};
 use dunlin_base::streams::VolumeAct;
 use dunlin_base::{Answer, Call};
-use dunlin_core::data::{VolumeError, older, remove};
+use dunlin_core::data::{VolumeError, basis, older, remove};
 use dunlin_core::engine::Engine;
 use dunlin_state::model::{NodeId, VolumeId};
 
@@ -16,6 +16,7 @@ pub async fn remove(context: &Data, call: Call<op::RemoveVolume>) -> Answer<Volu
     let (caller, volume, target) = (call.caller, call.target, call.query);
     let (asked, now) = (volume.clone(), target.now);
     let planned = context.engine.ask(move |engine| {
+        basis::check(engine, &asked, target.basis.as_deref())?;
         let only = named_node(engine, &target)?;
         let places = |nodes: Vec<NodeId>| -> Vec<_> {
             nodes
@@ -52,10 +53,8 @@ pub async fn remove(context: &Data, call: Call<op::RemoveVolume>) -> Answer<Volu
         };
         match removed {
             Err(failure) if failure.0.code == ErrorCode::PeerUnreachable => {
-                let trust = context.authority.directory.view().trust;
-                let is_removed = trust.revoked.keys().any(|key| key.0 == *to.node.as_bytes());
-                removal.are_removed =
-                    is_removed && (removal.are_removed || removal.unreachable.is_empty());
+                removal.are_removed = is_removed(context, to.node)
+                    && (removal.are_removed || removal.unreachable.is_empty());
                 add(&mut removal.unreachable, to.name);
             }
             removed => {
@@ -83,6 +82,11 @@ pub async fn remove(context: &Data, call: Call<op::RemoveVolume>) -> Answer<Volu
         Err(nothing) if removal == VolumeRemoval::default() => Err(nothing.into()),
         _ => Ok(removal),
     }
+}
+
+fn is_removed(context: &Data, node: NodeId) -> bool {
+    let trust = context.authority.directory.view().trust;
+    trust.revoked.keys().any(|key| key.0 == *node.as_bytes())
 }
 
 fn is_done(engine: &Engine, volume: &VolumeId, node: NodeId, act: VolumeAct) -> bool {
