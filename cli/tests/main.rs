@@ -40,6 +40,7 @@ mod queues;
 mod recovery;
 mod releases;
 mod remembering;
+mod reverts;
 mod risks;
 mod rollbacks;
 mod standby;

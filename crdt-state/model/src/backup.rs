@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{NodeId, Schedule};
+use super::{NodeId, Position, Schedule, VolumeId};
 
 /// The namespace of the secrets that hold the credentials of backup targets; each is named after its target. Every
 /// member may read them, because any member may hold the data or be the last one left.
@@ -43,6 +43,34 @@ pub struct BackupMark {
     /// The last verification of any backup of the volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verified: Option<Box<Verification>>,
+    /// The backup against which the node checks its disk: one that the disk is behind, or else the newest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkpoint: Option<Box<Checkpoint>>,
+}
+
+/// How far a node's disk had come when it was backed up.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Checkpoint {
+    /// The id of the backup.
+    pub id: String,
+    /// In milliseconds since the Unix epoch.
+    pub at: u64,
+    /// The line that must continue the backup. A restore or a person's confirmation begins another.
+    pub line: u32,
+    pub position: Position,
+}
+
+/// A backup that a node has reported earlier, and no longer knows. Its peers remind it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ForgottenBackup {
+    pub node: NodeId,
+    pub volume: VolumeId,
+    pub mark: BackupMark,
+}
+
+impl ForgottenBackup {
+    /// The most that one report lists. Others follow once their nodes know these.
+    pub const MAX: usize = 32;
 }
 
 /// How a volume is backed up.

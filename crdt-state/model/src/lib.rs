@@ -89,8 +89,8 @@ pub use alert::{
 };
 pub use autoscale::{Aim, Autoscale, Load, MAX_SCALED, Metric, ScaleDecision, ScaleStamp, Season};
 pub use backup::{
-    BACKUP_TARGETS, BackupMark, BackupPolicy, KeepBackups, UnfinishedRecovery, Verification,
-    VerifyPolicy,
+    BACKUP_TARGETS, BackupMark, BackupPolicy, Checkpoint, ForgottenBackup, KeepBackups,
+    UnfinishedRecovery, Verification, VerifyPolicy,
 };
 pub use cidr::{BadCidr, Cidr};
 pub use constraint::{BadConstraint, Constraint, ConstraintOp, contradiction};

@@ -82,6 +82,8 @@ pub struct NodeReport {
     /// Complete standby copies of volumes that are active on other nodes, sorted: at most [`super::MAX_VOLUMES`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<StandbyCopy>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub forgotten_backups: Vec<super::ForgottenBackup>,
     /// Milliseconds for which a refresh of standby copies usually pauses the writers of a volume on this node: at most
     /// [`super::MAX_VOLUMES`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]

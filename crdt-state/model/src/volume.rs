@@ -18,7 +18,9 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{BackupMark, Cause, Lineage, NodeId, RunId, ServiceKey, Slot, SlotId, check_label};
+use super::{
+    BackupMark, Cause, Checkpoint, Lineage, NodeId, RunId, ServiceKey, Slot, SlotId, check_label,
+};
 pub use checkout::{
     CheckoutPath, FileContent, FileState, PathComparison, PathOffer, PathSurvey, SentFile,
     SentFolder, TrackedFile, Tracking,
@@ -404,6 +406,12 @@ impl HeldVolume {
             )
         };
         self.lineage.clone().unwrap_or_else(derived)
+    }
+
+    /// The backup that the data on `node` must continue.
+    pub fn checkpoint_on(&self, node: NodeId) -> Option<&Checkpoint> {
+        let checkpoint = self.backup.as_ref()?.checkpoint.as_deref()?;
+        (checkpoint.line == self.lineage_on(node).line).then_some(checkpoint)
     }
 
     /// The generation that a node has data of, or is about to have, and since when. `None` if it gave the data away.

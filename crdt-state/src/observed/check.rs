@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use thiserror::Error;
 
 use crate::model::{
-    Claim, DiskFault, FloatingAddress, Impact, Lineage, MAX_ALERT_NAME, MAX_ALERT_TEXT,
-    MAX_CLOSED_PORTS, MAX_FAILED_STARTS, MAX_FAILURE_BYTES, MAX_HISTORY, MAX_KEPT, MAX_LAST_WORDS,
-    MAX_LAST_WORDS_BYTES, MAX_NOTICES, MAX_PORT_ENTRIES, MAX_PORTS, MAX_PREEMPTED, MAX_PROBLEMS,
-    MAX_SCALED, MAX_VOLUMES, NodeRegister, NodeReport, OwnAddress, PacketFacts, PortFilter,
-    PrivateReport, ScaleDecision, ScaleStamp, Season, UncheckedTag, UnfinishedOperation, VolumeId,
-    WaitingHost,
+    BackupMark, Claim, DiskFault, FloatingAddress, ForgottenBackup, Impact, Lineage,
+    MAX_ALERT_NAME, MAX_ALERT_TEXT, MAX_CLOSED_PORTS, MAX_FAILED_STARTS, MAX_FAILURE_BYTES,
+    MAX_HISTORY, MAX_KEPT, MAX_LAST_WORDS, MAX_LAST_WORDS_BYTES, MAX_NOTICES, MAX_PORT_ENTRIES,
+    MAX_PORTS, MAX_PREEMPTED, MAX_PROBLEMS, MAX_SCALED, MAX_VOLUMES, NodeRegister, NodeReport,
+    OwnAddress, PacketFacts, PortFilter, PrivateReport, ScaleDecision, ScaleStamp, Season,
+    UncheckedTag, UnfinishedOperation, VolumeId, WaitingHost,
 };
 
 /// Maximum number of claims in one register: ten times as many as a host can sensibly run.
@@ -146,6 +146,12 @@ fn check_volumes(report: &NodeReport) -> Result<(), BadRegister> {
         return Err(BadRegister::DuplicateVolume(pair[1].volume.to_string()));
     }
     list("the list of copies", report.copies.len(), MAX_VOLUMES)?;
+    let forgotten = &report.forgotten_backups;
+    list(
+        "the list of forgotten backups",
+        forgotten.len(),
+        ForgottenBackup::MAX,
+    )?;
     list("the list of pauses", report.pauses.len(), MAX_VOLUMES)?;
     list("the list of removed data", report.kept.len(), MAX_KEPT)
 }
@@ -374,6 +380,7 @@ pub(super) fn host_of(report: &NodeReport) -> NodeReport {
         problems: report.problems.clone(),
         notices: report.notices.clone(),
         copies: report.copies.clone(),
+        forgotten_backups: report.forgotten_backups.clone(),
         pauses: report.pauses.clone(),
         unchecked_tags: report.unchecked_tags.clone(),
         operations: report.operations.clone(),
@@ -468,17 +475,19 @@ fn size_of_volumes(report: &NodeReport) -> usize {
         .kept
         .iter()
         .map(|kept| VOLUME + name(&kept.volume) + line(Some(&kept.lineage)));
+    let mark = |backup: &BackupMark| {
+        let verified = backup.verified.as_ref().map_or(0, |last| {
+            VOLUME + last.backup.len() + last.fault.as_ref().map_or(0, String::len)
+        });
+        let checkpoint = backup.checkpoint.as_ref();
+        let checkpoint = checkpoint.map_or(0, |checkpoint| VOLUME + GIVEN + checkpoint.id.len());
+        VOLUME + backup.target.len() + verified + checkpoint + backup.node.map_or(0, |_| GIVEN)
+    };
+    let forgotten = report.forgotten_backups.iter();
+    let forgotten = forgotten.map(|one| VOLUME + GIVEN + name(&one.volume) + mark(&one.mark));
     let volumes = report.volumes.iter().map(|held| {
         let given = held.given.map_or(0, |_| GIVEN);
-        let backup = held.backup.as_ref();
-        let backup = backup.map_or(0, |backup| {
-            VOLUME
-                + backup.target.len()
-                + backup.verified.as_ref().map_or(0, |last| {
-                    VOLUME + last.backup.len() + last.fault.as_ref().map_or(0, String::len)
-                })
-                + backup.node.map_or(0, |_| GIVEN)
-        });
+        let backup = held.backup.as_ref().map_or(0, mark);
         let impediment = held.impediment.map_or(0, |_| VOLUME);
         VOLUME + name(&held.volume) + given + backup + line(held.lineage.as_ref()) + impediment
     });
@@ -486,6 +495,7 @@ fn size_of_volumes(report: &NodeReport) -> usize {
     copies
         .chain(kept)
         .chain(volumes)
+        .chain(forgotten)
         .chain(pauses)
         .sum::<usize>()
         + report.nominees.len() * 4 * GIVEN

@@ -420,6 +420,7 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         problems,
         notices,
         copies,
+        forgotten_backups,
         pauses,
         unchecked_tags,
         operations,
@@ -462,6 +463,7 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         && *problems == b.problems
         && *notices == b.notices
         && (copies, pauses) == (&b.copies, &b.pauses)
+        && *forgotten_backups == b.forgotten_backups
         && *started_at == b.started_at
 }
 

@@ -41,7 +41,10 @@ const BUILT_IN: [(&str, &str); 47] = [
     ("disk-failing", "a disk with state or data fails or hangs"),
     ("disk-full", "the disk of a node is full"),
     ("volume-full", "a volume with a disk of its own is full"),
-    ("data-reverted", "data is older than its standby copy"),
+    (
+        "data-reverted",
+        "data is older than its standby copy or backup",
+    ),
     ("volume-unprotected", "a volume lacks its copies or backups"),
     ("drain-blocked", "a drain cannot move a volume"),
     ("data-missing", "a mounted folder or its disk is missing"),

@@ -20,6 +20,7 @@ pub(crate) mod files;
 mod known;
 mod migration;
 pub(crate) mod names;
+mod reminders;
 pub(crate) mod stacks;
 mod standby;
 #[cfg(test)]

@@ -55,7 +55,7 @@ pub enum VolumeError {
     NoData(VolumeId),
     #[error("the data of volume {0} is on {1}, which answers")]
     PrimaryAlive(VolumeId, NodeName),
-    #[error("the data of volume {0} is older than its standby copy")]
+    #[error("the data of volume {0} is older than its standby copy or backup")]
     Reverted(VolumeId),
     #[error("the disk with volume {0} on {1} takes no writes, so nothing was changed")]
     BrokenDisk(VolumeId, NodeName),

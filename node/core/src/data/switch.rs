@@ -81,21 +81,23 @@ pub(super) fn check_disks<'a>(
     }
 }
 
-/// Checks that no replica and no newer standby copy stands against the change. Returns the time of such a copy, if the
-/// change confirms the older data.
+/// Checks that no replica and no newer standby copy stands against the change. Returns the time of such a copy or
+/// of a newer backup, if the change confirms the older data.
 fn check_free(
     engine: &Engine,
     volume: &VolumeId,
     content: &Content,
 ) -> Result<Option<u64>, VolumeError> {
-    let ahead = engine.copies_ahead().filter(|copy| copy.volume == *volume);
-    let ahead = ahead.map(|copy| copy.at).min();
+    let copies = engine.copies_ahead().filter(|copy| copy.volume == *volume);
+    let copied = copies.map(|copy| copy.at).min();
+    let saved = engine.backup_ahead(volume).map(|backup| backup.at);
+    let ahead = copied.into_iter().chain(saved).min();
     // Replicas may run on while a person confirms their data.
     let is_confirmed = ahead.is_some() && *content == Content::Same;
     if let Some(slot) = engine.volume_users(volume).pop().filter(|_| !is_confirmed) {
         return Err(VolumeError::InUse(Box::new(slot), volume.clone()));
     }
-    if ahead.is_some() && matches!(content, Content::Active(..)) {
+    if copied.is_some() && matches!(content, Content::Active(..)) {
         // The kept data would pass for all that the standby copy has, which a refresh would then overwrite.
         return Err(VolumeError::Reverted(volume.clone()));
     }

@@ -11,6 +11,7 @@ mod costs;
 mod fleet;
 mod inputs;
 mod pools;
+mod reminders;
 mod sites;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -371,6 +372,7 @@ impl Controller {
         if is_own || !register.report.copies.is_empty() {
             self.replicas.look_at_data(now);
         }
+        self.heed_reminders(register, now);
         let ask_roomier = is_own || self.auctioneer.has_unplaced();
         let change = self.view.cluster.set_register(register, ask_roomier);
         self.dirty.extend(change.services);
@@ -408,6 +410,7 @@ impl Controller {
         let watched = cluster.watched().filter(uses);
         self.dirty.extend(watched.cloned());
         self.auctioneer.retry_now(now.mono);
+        self.remind(now);
     }
 
     /// A changed guest may need its owner on another node.

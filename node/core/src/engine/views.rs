@@ -372,6 +372,11 @@ impl Engine {
         crate::cluster::volumes::continuity::ahead(self.controller.view()).map(|(_, copy)| copy)
     }
 
+    /// The backup that has writes which this node's active data of a volume lacks.
+    pub fn backup_ahead(&self, volume: &VolumeId) -> Option<&dunlin_state::model::Checkpoint> {
+        crate::cluster::volumes::continuity::backup_ahead(self.controller.view(), volume)
+    }
+
     /// Whether the record of a local volume is fully saved to disk.
     pub fn is_volume_saved(&self, volume: &VolumeId) -> bool {
         self.controller.is_volume_saved(volume)

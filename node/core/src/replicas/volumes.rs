@@ -539,24 +539,39 @@ impl Volumes {
     }
 
     /// Notes the newest backup of a volume that is here.
-    pub(crate) fn mark_saved(&mut self, volume: &VolumeId, mark: BackupMark, wall: u64) {
+    pub(crate) fn mark_saved(
+        &mut self,
+        volume: &VolumeId,
+        mark: BackupMark,
+        view: &ClusterView,
+        wall: u64,
+    ) {
         let Some(own) = self.own.get_mut(volume) else {
             return;
         };
         let is_past = |known: &&BackupMark| known.at <= wall.saturating_add(MAX_AHEAD_MS);
         let known = own.held.backup.as_ref().filter(is_past);
+        let line = own.held.lineage_on(view.me()).line;
+        let marks = own.held.backup.iter().chain([&mark]);
+        let checkpoints = marks.filter_map(|one| one.checkpoint.clone());
+        // A later backup of reverted data must not hide the revert.
+        let checkpoint = checkpoints
+            .filter(|one| one.line == line)
+            .max_by_key(|one| (!view.progress.contains(one.position), one.at));
         let due = mark.due.max(known.and_then(|known| known.due));
         let verified = mark.verified.clone().or_else(|| known?.verified.clone());
         let newest = known
             .filter(|known| known.at > mark.at)
             .cloned()
             .unwrap_or(mark);
-        own.held.backup = Some(BackupMark {
+        let backup = Some(BackupMark {
             due,
             verified,
+            checkpoint,
             ..newest
         });
-        self.has_changed = true;
+        self.has_changed |= own.held.backup != backup;
+        own.held.backup = backup;
     }
 
     /// Forgets a volume after its data was deleted; returns whether it was known.

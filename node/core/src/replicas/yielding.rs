@@ -113,8 +113,8 @@ struct Faults<'a> {
     view: &'a ClusterView,
     replicas: Vec<&'a LocalReplica>,
     vacant: Vec<(&'a ServiceKey, &'a ServiceSpec)>,
-    /// The newest standby copy that is ahead of each volume.
-    ahead: BTreeMap<&'a VolumeId, &'a StandbyCopy>,
+    /// The time of the newest standby copy or backup that is ahead of each volume.
+    ahead: BTreeMap<VolumeId, u64>,
     now: Now,
 }
 
@@ -167,8 +167,7 @@ impl Faults<'_> {
         let has_run = |replica: &LocalReplica| {
             replica.may_run() && replica.claim.started_at.is_some_and(is_old)
         };
-        self.ahead.get(volume).is_some_and(|copy| is_old(copy.at))
-            && self.users(volume).any(has_run)
+        self.ahead.get(volume).is_some_and(|at| is_old(*at)) && self.users(volume).any(has_run)
     }
 
     /// The course of a set of volumes after this look, with the volumes that it concerns.
@@ -235,6 +234,21 @@ fn vacant<'a>(
     all.map(|(key, service)| (key, &*service.spec)).collect()
 }
 
+fn newest_ahead<'a>(
+    view: &ClusterView,
+    own: impl Iterator<Item = &'a HeldVolume>,
+) -> BTreeMap<VolumeId, u64> {
+    let copies = continuity::ahead(view).map(|(_, copy)| (copy.volume.clone(), copy.at));
+    let saved = own.filter(|held| held.backup.is_some());
+    let backups = saved.filter_map(|held| {
+        let backup = continuity::backup_ahead(view, &held.volume)?;
+        Some((held.volume.clone(), backup.at))
+    });
+    let mut all: Vec<_> = copies.chain(backups).collect();
+    all.sort();
+    all.into_iter().collect()
+}
+
 fn is_automatic(view: &ClusterView, volume: &VolumeId) -> bool {
     setting(&view.desired, volume).is_some_and(|(_, standby)| standby.is_automatic())
 }
@@ -270,14 +284,12 @@ impl Reconciler {
         if volumes.held().next().is_none() {
             return false;
         }
-        let mut ahead = Vec::from_iter(continuity::ahead(view).map(|(_, copy)| copy));
-        ahead.sort_by_key(|copy| copy.at);
         let replicas = Vec::from_iter(self.commitments.claims.values());
         let faults = Faults {
             view,
             vacant: vacant(view, &replicas),
             replicas,
-            ahead: ahead.into_iter().map(|copy| (&copy.volume, copy)).collect(),
+            ahead: newest_ahead(view, volumes.held()),
             now,
         };
         let has_fault = !faults.ahead.is_empty()

@@ -292,6 +292,7 @@ mod tests {
                 target: "nas".to_owned(),
                 node: None,
                 verified: None,
+                checkpoint: None,
             }),
             ..held("shop/shop_data")
         };
@@ -401,6 +402,7 @@ mod tests {
                     target: "offsite".to_owned(),
                     node: None,
                     verified: None,
+                    checkpoint: None,
                 };
                 copies.get_mut(&home).unwrap().backup = Some(mark);
             }

@@ -2,6 +2,7 @@
 
 mod catalog;
 mod commands;
+mod continuity;
 pub mod doctor;
 mod forecast;
 pub mod gateway;
@@ -288,6 +289,7 @@ async fn mark(server: &Data, backup: &Backup) -> Result<(), ErrorBody> {
         target: backup.target.clone(),
         node: host_of(server, &backup.target).await?,
         verified: None,
+        checkpoint: continuity::checkpoint(backup).map(Box::new),
     };
     switch::tell(server, VolumeEvent::Saved(backup.volume.clone(), mark)).await
 }

@@ -39,6 +39,19 @@ impl Counter {
         told.map_err(unanswered)?;
         current(engine).await
     }
+
+    /// Tells the engine what the disk has now.
+    pub(crate) async fn read_again(&self, engine: &EngineHandle) {
+        let file = Arc::clone(&self.0);
+        let told = engine.clone();
+        let read = spawn_blocking(move || {
+            let file = file.lock().unwrap_or_else(PoisonError::into_inner);
+            told.volume(VolumeEvent::Progressed(file.read(wall_millis())))
+        });
+        if !matches!(read.await, Ok(Ok(()))) {
+            tracing::debug!("the progress of the volumes is not read again");
+        }
+    }
 }
 
 pub(crate) async fn current(engine: &EngineHandle) -> Result<Progress, ErrorBody> {

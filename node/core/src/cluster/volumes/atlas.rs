@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::model::{
-    BackupMark, HeldVolume, KeptData, Lineage, NodeId, NodeRegister, ServiceKey, Slot, SlotId,
-    Version, VolumeId,
+    BackupMark, ForgottenBackup, HeldVolume, KeptData, Lineage, NodeId, NodeRegister, ServiceKey,
+    Slot, SlotId, Version, VolumeId,
 };
 
+use super::reminders::Reminders;
 use super::{Hosts, owner, slot_id};
 
 /// Tracks which node holds a copy of which volume.
@@ -18,6 +19,7 @@ pub(crate) struct Atlas {
     pub(super) unnamed: BTreeMap<SlotId, BTreeSet<VolumeId>>,
     /// Removed and replaced data, of the nodes that have any.
     removed: BTreeMap<NodeId, Vec<KeptData>>,
+    reminders: Reminders,
 }
 
 #[derive(Debug)]
@@ -90,6 +92,7 @@ impl Atlas {
         let old = known.map(|known| known.volumes.clone()).unwrap_or_default();
         for gone in old.difference(&new) {
             changed = true;
+            self.note_absence(gone, node);
             self.remove(gone, node);
         }
         for held in volumes {
@@ -98,7 +101,11 @@ impl Atlas {
                 own.insert(held.volume.clone());
             }
             let copies = self.copies.entry(held.volume.clone()).or_default();
-            changed |= copies.insert(node, held.clone()).as_ref() != Some(held);
+            let earlier = copies.insert(node, held.clone());
+            if earlier.as_ref() != Some(held) {
+                changed = true;
+                self.reminders.compare(node, earlier, held);
+            }
         }
         // Keep the entry even without volumes, so that an older report cannot bring them back.
         let entry = Entry {
@@ -111,8 +118,26 @@ impl Atlas {
         changed
     }
 
+    fn note_absence(&mut self, volume: &VolumeId, node: NodeId) {
+        self.reminders.end(node, volume);
+        let mut removed = self.removed.get(&node).into_iter().flatten();
+        let is_removed = removed.any(|kept| kept.volume == *volume);
+        let active = self.home(volume).filter(|(home, _)| *home == node);
+        if let Some((_, held)) = active.filter(|_| !is_removed) {
+            let held = held.clone();
+            self.reminders.miss(node, held);
+        }
+    }
+
+    /// The backups of which this node reminds other nodes.
+    pub(crate) fn forgotten_backups(&self, me: NodeId) -> Vec<ForgottenBackup> {
+        let of_others = self.reminders.due().filter(|one| one.node != me);
+        of_others.take(ForgottenBackup::MAX).collect()
+    }
+
     /// Forgets a node. Returns whether it had volumes.
     pub(crate) fn forget(&mut self, node: NodeId) -> bool {
+        self.reminders.forget(node);
         let volumes = self.nodes.remove(&node).map(|known| known.volumes);
         let volumes = volumes.unwrap_or_default();
         for volume in &volumes {
@@ -255,6 +280,7 @@ impl Atlas {
         let newest = backups().max_by_key(|backup| backup.at)?;
         Some(BackupMark {
             due: backups().filter_map(|backup| backup.due).max(),
+            checkpoint: None,
             ..newest.clone()
         })
     }

@@ -1,8 +1,8 @@
-//! Finds the standby copies that have writes which a node's own data lacks, as after a revert to a snapshot.
+//! Finds the standby copies and backups that have writes which a node's own data lacks, as after a revert to a snapshot.
 //!
-//! Only such a copy is evidence. A copy that is older, or whose node was never heard, stops nothing.
+//! Only these are evidence. A copy that is older, or whose node was never heard, stops nothing.
 
-use dunlin_state::model::{NodeId, StandbyCopy, VolumeId};
+use dunlin_state::model::{Checkpoint, NodeId, StandbyCopy, VolumeId};
 
 use super::copies;
 use crate::cluster::liveness::NodeHealth;
@@ -35,6 +35,14 @@ pub(crate) fn ahead(view: &ClusterView) -> impl Iterator<Item = (NodeId, &Standb
                 && copy.is_ahead_of(node, &held.lineage_on(node), Some(&view.progress))
         })
     })
+}
+
+/// The backup that is ahead of a volume's active data on this node.
+pub(crate) fn backup_ahead<'a>(view: &'a ClusterView, volume: &VolumeId) -> Option<&'a Checkpoint> {
+    let (node, held) = view.cluster.atlas().home(volume)?;
+    let is_active = node == view.me() && held.used && held.given.is_none() && !view.recalling;
+    let checkpoint = held.checkpoint_on(node).filter(|_| is_active)?;
+    (!view.progress.contains(checkpoint.position)).then_some(checkpoint)
 }
 
 /// The newest standby copy of a volume of which no node has the data itself. An empty start would replace it.
@@ -72,7 +80,7 @@ pub(crate) fn copied_generation(cluster: &Cluster, volume: &VolumeId) -> u64 {
     all.map(|copy| copy.generation).max().unwrap_or(0)
 }
 
-/// Why no replica may start on this node: its data is missing, or older than a standby copy.
+/// Why no replica may start on this node: its data is missing, or older than a standby copy or a backup.
 pub(crate) fn obstacle(view: &ClusterView, volume: &VolumeId) -> Option<String> {
     if let Some((node, _)) = orphan(&view.cluster, volume) {
         let name = view.name(node);
@@ -80,7 +88,12 @@ pub(crate) fn obstacle(view: &ClusterView, volume: &VolumeId) -> Option<String> 
             "only a standby copy on {name} is left of volume {volume}"
         ));
     }
-    let (node, _) = ahead(view).find(|(_, copy)| copy.volume == *volume)?;
+    let Some((node, _)) = ahead(view).find(|(_, copy)| copy.volume == *volume) else {
+        let id = &backup_ahead(view, volume)?.id;
+        return Some(format!(
+            "the data of volume {volume} here is older than its backup {id}"
+        ));
+    };
     let name = view.name(node);
     Some(format!(
         "the data of volume {volume} here is older than its standby copy on {name}"

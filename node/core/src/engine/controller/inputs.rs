@@ -512,7 +512,7 @@ impl Controller {
         let mut out = self.outbox();
         self.replicas
             .volumes_mut()
-            .mark_saved(volume, mark, now.wall);
+            .mark_saved(volume, mark, &self.view, now.wall);
         self.settle(now, &mut out);
         out
     }

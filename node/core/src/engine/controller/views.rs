@@ -75,6 +75,7 @@ impl Controller {
             volumes: self.replicas.volumes().held().cloned().collect(),
             failed_starts: self.replicas.failed_starts(),
             nominees: self.replicas.nominees().clone(),
+            forgotten_backups: self.view.cluster.atlas().forgotten_backups(self.view.me()),
             has_backup_key: self.view.is_leaf()
                 && targets(&self.view.desired).any(|(key, _)| self.opens(key)),
             ..self.view.host.clone()

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::relay::{self, Request};
 use super::save::{due, lines_here, project_of, save_project};
-use super::{Listing, commands, mark, names, record, state, verify};
+use super::{Listing, commands, continuity, mark, names, record, state, verify};
 use crate::{Data, removed};
 
 /// Pause before each look for due work. A node that has just started may not know yet that another copy of its data
@@ -28,6 +28,7 @@ pub(crate) async fn follow(server: Data, stop: CancellationToken) {
     let all = async {
         tokio::join!(
             back_up(&server),
+            Box::pin(continuity::follow(&server)),
             verify_due(&server),
             commands::resume(&server),
             state::follow(&server),
@@ -108,6 +109,7 @@ async fn make(server: &Data, volume: &VolumeId, target: &str) -> Result<Vec<Volu
     }
     let set = &Vec::from_iter(times.keys().cloned());
     let listing = Listing::read(server, Some(target)).await?;
+    continuity::compare(server, &listing).await?;
     let (lines, cluster) = (
         lines_here(server, set).await?,
         server.info.cluster.to_string(),

@@ -99,6 +99,7 @@ mod tests {
             target: "offsite".to_owned(),
             node: None,
             verified: None,
+            checkpoint: None,
         };
         let mut text = Text::default();
         of_backups(&mut text, &[("shop/data".parse().unwrap(), mark)]);
