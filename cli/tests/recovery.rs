@@ -273,7 +273,12 @@ fn data_is_restored_only_where_its_service_can_run() {
     write(&lost, "p/p_a", "rows");
     run(&plain, "backup run p").expect(0, &[]);
     lost.end();
-    until("the loss is known", || plain.sees(1));
+    until("status advises the restore of both volumes", || {
+        plain.sees(1)
+            && run(&plain, "status")
+                .text
+                .contains("`dunlin backup restore p`")
+    });
     run(&plain, "backup restore p").expect(6, &["can run the services", "disk"]);
     run(&plain, "volume create --force p/a").expect(6, &["can run the services"]);
     assert_eq!(read(&plain, "p/p_a"), "");

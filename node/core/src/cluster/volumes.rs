@@ -72,6 +72,9 @@ pub struct Elsewhere {
     /// Whether the kernel of a silent node still answers on a private network.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub host_answers: bool,
+    /// Whether that node has further volumes of the project, and no other node has any. They are restored together.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_project: bool,
 }
 
 /// The state of the node that has the data of a volume.
@@ -122,6 +125,7 @@ impl Elsewhere {
             spare: None,
             left: None,
             host_answers: only_its_host_answers(cluster, node),
+            has_project: false,
         }
     }
 
@@ -134,8 +138,23 @@ impl Elsewhere {
         if matches!(self.data_node, DataNode::Silent { .. } | DataNode::Left) {
             self.spare = standby::spare(cluster, &self.volume, (service, spec));
             self.left = standby::left(cluster, &self.volume).map(Box::new);
+            // Commands take a namespace for the project.
+            let namespace = self.volume.namespace();
+            let project = spec.policy.project.as_deref();
+            self.has_project = project
+                .is_some_and(|name| ServiceKey::namespace_of(name) == namespace)
+                && cluster.atlas().has_all_of(namespace, self.node);
         }
         self
+    }
+
+    /// What a restore should name.
+    fn restored(&self) -> String {
+        if self.has_project {
+            self.volume.namespace().to_owned()
+        } else {
+            self.volume.to_string()
+        }
     }
 
     /// Advice on how the user can fix the problem.
@@ -172,6 +191,7 @@ impl Elsewhere {
         if volume.kind() == VolumeKind::PlainBind {
             return files::fix(self);
         }
+        let restored = self.restored();
         // A device that has left the site no longer gets new copies.
         let is_newest = |spare: &&Spare| {
             self.backup
@@ -189,7 +209,7 @@ impl Elsewhere {
             && matches!(self.data_node, DataNode::Silent { .. } | DataNode::Left)
         {
             return format!(
-                "wait for {name}, or restore the backup of {} from {}: `dunlin backup restore {volume}`",
+                "wait for {name}, or restore the backup of {} from {}: `dunlin backup restore {restored}`",
                 in_words(backup.at),
                 backup.target
             );
@@ -200,16 +220,16 @@ impl Elsewhere {
             ),
             DataNode::Begins => format!("make room on {name} for all that share the volume"),
             DataNode::Silent { .. } | DataNode::Left if self.path.is_some() => format!(
-                "start {name}, restore a backup with `dunlin backup restore {volume}`, or go on with the files that \
+                "start {name}, restore a backup with `dunlin backup restore {restored}`, or go on with the files that \
                  another node has at that path: `dunlin volume create --force {volume} --node NODE`"
             ),
             DataNode::Silent { .. } => format!(
-                "wait for {name}, restore a backup with `dunlin backup restore {volume}`, bring the data \
+                "wait for {name}, restore a backup with `dunlin backup restore {restored}`, bring the data \
                  with `dunlin volume import --node`, or begin with an empty one: \
                  `dunlin volume create --force {volume}`"
             ),
             DataNode::Left => format!(
-                "let {name} join again, restore a backup with `dunlin backup restore {volume}`, bring the \
+                "let {name} join again, restore a backup with `dunlin backup restore {restored}`, bring the \
                  data with `dunlin volume import --node`, or begin with an empty one: \
                  `dunlin volume create {volume}`"
             ),

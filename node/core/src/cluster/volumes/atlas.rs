@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_state::model::{
-    BackupMark, ForgottenBackup, HeldVolume, KeptData, Lineage, NodeId, NodeRegister, ServiceKey,
-    Slot, SlotId, Version, VolumeId,
+    BackupMark, DataOperation, ForgottenBackup, HeldVolume, KeptData, Lineage, NodeId,
+    NodeRegister, ServiceKey, Slot, SlotId, Version, VolumeId,
 };
 
 use super::reminders::Reminders;
@@ -195,6 +195,21 @@ impl Atlas {
         best.filter(|(node, held)| {
             held.given.is_none() || !self.has_ended(volume, &held.lineage_on(*node))
         })
+    }
+
+    /// Whether a namespace has several volumes that a restore covers, and all are active on this node.
+    pub(super) fn has_all_of(&self, namespace: &str, node: NodeId) -> bool {
+        // `0` sorts before every other name.
+        let Ok(first) = VolumeId::new(namespace, "0", None) else {
+            return false;
+        };
+        let later = self.copies.range(first..).map(|(volume, _)| volume);
+        let homes: Vec<NodeId> = later
+            .take_while(|volume| volume.namespace() == namespace)
+            .filter(|volume| volume.kind().is_covered_by(DataOperation::Restore))
+            .filter_map(|volume| Some(self.home(volume)?.0))
+            .collect();
+        homes.len() > 1 && homes.iter().all(|home| *home == node)
     }
 
     /// Groups volumes by the nodes that have their active copies.

@@ -100,6 +100,7 @@ fn the_advice_for_lost_data_names_the_newer_of_standby_copy_and_backup() {
             name: "n1".to_owned(),
             data_node: DataNode::Left,
             host_answers: false,
+            has_project: false,
             path: None,
             backup: Some(serde_json::from_value(backup).unwrap()),
             spare: Some(Spare {

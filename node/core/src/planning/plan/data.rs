@@ -64,6 +64,7 @@ impl<'d> Data<'d> {
                 spare: None,
                 left: None,
                 host_answers: false,
+                has_project: false,
             }));
         }
         lacks
