@@ -33,6 +33,9 @@ def layer(name: str, content: bytes) -> bytes:
 
 
 class Registry(ThreadingHTTPServer):
+    # With the default of 5, the kernel drops the connections of several engines, which then wait for seconds.
+    request_queue_size = 128
+
     def __init__(self, certificate: Path | None = None, port: int = 0) -> None:
         super().__init__(("127.0.0.1", port), Handler)
         if certificate:

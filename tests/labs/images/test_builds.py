@@ -173,6 +173,23 @@ def test_silent_registry(engine: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.packages("docker-registry:docker-registry")
+def test_dependency_of_a_run() -> None:
+    """`run --build` and `run --pull always` never go on with an outdated dependency"""
+    shop = Shop()
+    tool = {"image": IMAGE, "depends_on": ["web"], "command": ["sleep", "9999"], "profiles": ["tools"]}
+    web: dict[str, object]
+    for web, flag, change in ({"build": "."}, "--build", shop.edit), ({"image": TAG}, "--pull always", shop.publish):
+        shop.write(web=web, tool=tool | ({"image": TAG} if "image" in web else {}))
+        change("1")
+        shop.deploys(shop.a, flag, "1")
+        shop.dunlin(shop.a, f"compose run {flag} -T tool true")
+        change("2")
+        assert "the command needs web" in shop.dunlin(shop.a, f"compose run {flag} -T tool true", fails=True)
+        shop.deploys(shop.a, flag, "2")
+
+
+@pytest.mark.long
+@pytest.mark.packages("docker-registry:docker-registry")
 def test_slow_registry() -> None:
     """a slow registry's image is pulled, and a silent registry's image is not replaced by a build"""
     shop = Shop()

@@ -15,7 +15,7 @@ use clap::Args;
 use dunlin_api::{ImageLook, ImageQuestion};
 use dunlin_compose::{Build, CONTEXT_OF_SERVICE, Project, ProjectService};
 use dunlin_deploy::builds::{BuildWhen, name_contexts, name_of, order, tagged};
-use dunlin_deploy::{Built, Options};
+use dunlin_deploy::{Built, Options, Pull};
 use dunlin_state::model::{ImageRef, ServiceKey};
 
 pub(in crate::commands) use self::local::LocalImage;
@@ -185,6 +185,7 @@ pub(in crate::commands) async fn only(
 pub(in crate::commands) async fn outdated(
     services: &[&ProjectService],
     file: &FileArgs,
+    pull: Option<Pull>,
     context: &mut Context,
 ) -> Result<BTreeSet<ServiceKey>, Failure> {
     let Some(first) = services.first() else {
@@ -198,6 +199,7 @@ pub(in crate::commands) async fn outdated(
     }
     let options = Options {
         build: Some(BuildWhen::Never),
+        pull,
         ..Options::default()
     };
     let mut survey = Survey::new(&whole, &options, context).await?;

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use dunlin_api::KnownService;
 use dunlin_compose::ProjectService;
-use dunlin_deploy::Options;
-use dunlin_state::model::ServiceKey;
+use dunlin_deploy::builds::name_of;
+use dunlin_deploy::{Options, Pull};
+use dunlin_state::model::{ImageRef, ServiceKey};
 
 use super::RunArgs;
 use super::begin::{Written, silently};
@@ -48,7 +49,11 @@ pub(super) async fn of_written(
             compared.push(one);
         }
     }
-    check_unchanged(&compared, &written.file, all, context).await?;
+    if args.build {
+        Box::pin(build_images(&compared, written, context)).await?;
+    }
+    let pull = args.pull.when().filter(|when| *when == Pull::Always);
+    check_unchanged(&compared, &written.file, pull, all, context).await?;
 
     let keys: BTreeSet<&ServiceKey> = needed.map(|one| &one.key).collect();
     let is_deployed = |key: &ServiceKey| deployed.iter().any(|one| one.key == *key);
@@ -71,6 +76,7 @@ pub(super) async fn of_written(
         };
         let file = of_file(&written.file.options);
         let mut line = words(["deploy", "--no-deps", build], &file);
+        line.extend(pull.map(|_| "--pull=always".to_owned()));
         line.extend(
             deployed
                 .iter()
@@ -89,10 +95,32 @@ fn start<'a>(needed: impl Iterator<Item = &'a KnownService>) -> Option<Words> {
     (!names.is_empty()).then(|| words(["start"], &names))
 }
 
+/// As under Compose, `--build` covers the images of dependencies, whichever service builds them.
+async fn build_images(
+    dependencies: &[&ProjectService],
+    written: &Written,
+    context: &mut Context,
+) -> Result<(), Failure> {
+    let project = &written.project;
+    let is_needed = |builder: &&ProjectService| {
+        let built = name_of(project, builder);
+        let is_same = |one: &&ProjectService| ImageRef::is_same_tag(&built, &name_of(project, one));
+        builder.build.is_some() && dependencies.iter().any(is_same)
+    };
+    let builders = project.services.iter().filter(is_needed);
+    let names: Vec<String> = builders.map(|one| one.written.name.clone()).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    let file = written.file.only(&names, false);
+    build::only(&file, &build::Overrides::default(), context).await
+}
+
 /// Compose would replace a dependency whose settings or image have changed. In a cluster that is a deploy, which the user must ask for.
 async fn check_unchanged(
     services: &[&ProjectService],
     file: &FileArgs,
+    pull: Option<Pull>,
     all: &[KnownService],
     context: &mut Context,
 ) -> Result<(), Failure> {
@@ -105,6 +133,7 @@ async fn check_unchanged(
         .collect();
     let options = Options {
         is_look: true,
+        pull,
         ..Options::default()
     };
     let planning = async |context: &mut Context| {
@@ -126,7 +155,8 @@ async fn check_unchanged(
             .zip(known)
             .is_some_and(|(planned, known)| planned.revision != known.revision)
     };
-    let comparing = async |context: &mut Context| build::outdated(services, file, context).await;
+    let comparing =
+        async |context: &mut Context| build::outdated(services, file, pull, context).await;
     let outdated = Box::pin(silently(context, comparing)).await?;
     let changed = services.iter();
     let changed = changed.filter(|one| is_changed(&one.key) || outdated.contains(&one.key));
