@@ -166,8 +166,12 @@ def test_silent_registry(engine: str) -> None:
     shop.deploys(shop.a, "", "1")
     assert shop.revisions() == revisions
 
+    shop.b.docker("pull", TAG)
     shop.publish("2")
     shop.a.docker("pull", TAG)
+    shop.write(web={"image": TAG, "deploy": {"placement": {"constraints": ["node.hostname==b"]}}})
+    assert shop.dunlin(shop.a, "compose run -T web cat /version") == "2"
+    shop.write(web={"image": TAG, "deploy": {"placement": {"constraints": ["node.hostname==a"]}}})
     shop.deploys(shop.a, "", "2")
 
 
@@ -182,10 +186,11 @@ def test_dependency_of_a_run() -> None:
         shop.write(web=web, tool=tool | ({"image": TAG} if "image" in web else {}))
         change("1")
         shop.deploys(shop.a, flag, "1")
-        shop.dunlin(shop.a, f"compose run {flag} -T tool true")
+        shop.dunlin(shop.a, f"compose run {flag} -T tool sleep 0")
         change("2")
-        assert "the command needs web" in shop.dunlin(shop.a, f"compose run {flag} -T tool true", fails=True)
+        assert "the command needs web" in shop.dunlin(shop.a, f"compose run {flag} -T tool sleep 0", fails=True)
         shop.deploys(shop.a, flag, "2")
+    assert "shop-web" not in (OPTIONS.work / "a-engine.log").read_text(), "a registry was asked for the name of a build"
 
 
 @pytest.mark.long

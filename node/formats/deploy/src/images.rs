@@ -130,7 +130,7 @@ pub(crate) fn settle(
     }
     for service in &project.services {
         if stays_plain(service, when, snapshot) {
-            lookups.ask(newer_than_plain(service), facts);
+            lookups.ask(newer_than_plain(service, snapshot), facts);
         }
     }
     if !lookups.open.is_empty() {
@@ -149,7 +149,7 @@ pub(crate) fn settle(
         let is_plain = stays_plain(service, when, snapshot);
         keep_tag(service, facts, snapshot);
         if is_plain {
-            take_newer(service, facts);
+            take_newer(service, facts, snapshot);
         }
         suit(service, snapshot, notes);
     }
@@ -163,7 +163,13 @@ fn look_up<'f>(
     snapshot: &Snapshot,
 ) -> Result<Lookups<'f>, Refusal> {
     let mut users: BTreeMap<&str, BTreeMap<&ServiceKey, Wanted>> = BTreeMap::new();
-    for service in &project.services {
+    // A plan does not build. No registry is asked for a name that the file has not given.
+    let is_unbuilt = |service: &ProjectService| {
+        service.build.is_some()
+            && !service.written.has_image
+            && !facts.built.contains_key(&service.key)
+    };
+    for service in project.services.iter().filter(|one| !is_unbuilt(one)) {
         let pushed = facts.built.get(&service.key).and_then(Built::pushed);
         let wanted = want(service, when, snapshot);
         if let Some(mut wanted) = wanted.or(pushed.map(|_| Wanted::default())) {
@@ -283,15 +289,16 @@ fn stays_plain(service: &ProjectService, when: Option<Pull>, snapshot: &Snapshot
     let is_tag = !spec.image.is_empty()
         && spec.runtime != RuntimeKind::Process
         && ImageRef::new(&spec.image).digest.is_none();
-    let known = snapshot.service(&service.key);
+    let known = deployed(&service.key, snapshot);
     is_tag
         && known.is_some_and(|known| !migration::was_never_pinned(known))
         && want(service, when, snapshot).is_none()
 }
 
-fn newer_than_plain(service: &ProjectService) -> ImageQuestion {
+fn newer_than_plain(service: &ProjectService, snapshot: &Snapshot) -> ImageQuestion {
+    let known = deployed(&service.key, snapshot).map_or(&service.key, |known| &known.service);
     let part = service.written.part.as_ref();
-    let whole = part.map_or(&service.key, |part| &part.of);
+    let whole = part.map_or(known, |part| &part.of);
     ImageQuestion {
         updates_of: Some(whole.name().to_owned()),
         ..on_node(&service.spec.image)
@@ -299,9 +306,9 @@ fn newer_than_plain(service: &ProjectService) -> ImageQuestion {
 }
 
 /// Pins a plain tag to an image that was built on this node, or that a user has pulled there since the deploy.
-fn take_newer(service: &mut ProjectService, facts: &Facts) {
+fn take_newer(service: &mut ProjectService, facts: &Facts, snapshot: &Snapshot) {
     let answer = facts
-        .answer(&newer_than_plain(service))
+        .answer(&newer_than_plain(service, snapshot))
         .and_then(Option::as_ref);
     if let Some(answer) = answer.filter(|_| !facts.is_kept)
         && let Some(digest) = &answer.digest
