@@ -27,9 +27,9 @@ class Clock:
         host.start(*flags)
         until(f"{host.name} answers", host.nodes)
 
-    def set(self, day: int, *hosts: Host) -> None:
+    def set(self, day: float, *hosts: Host) -> None:
         """Sets the clock this many days ahead, and waits until the daemons of these hosts show that time."""
-        (following := self.file.with_suffix(".next")).write_text(f"{day * DAY:+}")
+        (following := self.file.with_suffix(".next")).write_text(f"{round(day * DAY):+}")
         following.replace(self.file)
         for host in hosts:
             until(f"it is day {day} on {host.name}", lambda: abs(ahead(host) - day * DAY) < 60)  # noqa: B023

@@ -232,6 +232,8 @@ def volumes(tab: Tab, node: Host, hosts: dict[str, Host]) -> None:
     node.ask("start", "shop/db")
     tab.press("Restore", "Yes, restore", within="tr:has-text('standby')")
     tab.shows("have changed meanwhile")
+    # The console reports the status of the refusal.
+    assert "409 (Conflict)" in tab.faults.pop()
     tab.expect("older copy" not in node.ask("volume", "ls"), "an old page has replaced the data in use")
 
     holder = next(line for line in node.ask("ps").splitlines() if "db.0" in line)

@@ -6,7 +6,6 @@ these test clusters alone.
 """
 
 import json
-import math
 import os
 import time
 from pathlib import Path
@@ -59,10 +58,11 @@ def start_cluster(archive):
     run("tar", "--extract", "--file", str(archive), "--directory", str(OPTIONS.work))
     if (folders := OPTIONS.work / "srv").exists():
         run("mount", "--bind", str(folders), "/srv")
-    # The nodes' certificates expire, so the daemons live on the day after the archive was made.
+    # The nodes' certificates expire, and a maintenance window opens each week. So the daemons live ten minutes
+    # after the archive was made.
     made = max(replica["since"] for replica in printed("ps")) / 1000
     clock = Clock("all")
-    clock.set(math.ceil((made + 60 - time.time()) / DAY))
+    clock.set((made + 600 - time.time()) / DAY)
     hosts = [Host(name) for name in ("n1", "n2", "n3")]
     for number, host in enumerate(hosts, 1):
         host.inside = hosts[0].inside
