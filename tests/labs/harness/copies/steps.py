@@ -235,9 +235,11 @@ class Sequence(Cluster):
         require(set(self.backups) > before, "`backup run` added no backup, or removed one")
 
     def prune(self, doomed: set[str], spare: Host | None = None) -> None:
-        self.deploy(schedule=True, spare=spare)
+        # The second deploy ends the schedule, and a spare host gets no standby copies.
+        consent = "--accept fewer-copies"
+        self.deploy(consent if spare else "", schedule=True, spare=spare)
         wait("`keep` removes the last backup", lambda: not doomed & set(self.listed_backups()), pause=3)
-        self.deploy(spare=spare)
+        self.deploy(consent, spare=spare)
 
     def schedule(self) -> None:
         self.backup()
