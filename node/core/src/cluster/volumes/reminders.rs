@@ -34,7 +34,8 @@ impl Reminders {
         }
     }
 
-    /// The node no longer reports a volume that nobody has removed. It may begin an empty one next.
+    /// Remembers the backup of a volume that has vanished from the report of its node, although no user removed it. If the
+    /// node creates the volume again, it is reminded of that backup.
     pub(super) fn miss(&mut self, node: NodeId, earlier: HeldVolume) {
         if earlier.checkpoint_on(node).is_some() {
             let key = (node, earlier.volume.clone());
