@@ -11,6 +11,7 @@ mod binds;
 mod compose_verbs;
 mod copies;
 mod daemon;
+mod defaults;
 mod demo;
 mod docker_api;
 mod documented;

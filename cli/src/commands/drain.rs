@@ -8,9 +8,7 @@ use dunlin_api::client::Client;
 use dunlin_api::{
     ConvergenceQuery, Exit, NodeState, Replica, ReplicaQuery, VolumeCopy, VolumeQuery,
 };
-use dunlin_state::model::{
-    Availability, ServiceKey, Slot, VolumeKind, instance_namespace, template_namespace,
-};
+use dunlin_state::model::{Availability, ServiceKey, Slot, instance_namespace, template_namespace};
 use tokio::time::Instant;
 
 use super::{cordon, show, status};
@@ -141,9 +139,7 @@ async fn warn_of_data(node: &str, context: &mut Context) -> Result<bool, Failure
         .volumes(&VolumeQuery::default())
         .await
         .unwrap_or_default();
-    left.retain(|known| {
-        known.volume.kind() != VolumeKind::Anonymous && known.copies.iter().any(is_here)
-    });
+    left.retain(|known| !known.is_scratch() && known.copies.iter().any(is_here));
     for known in &left {
         context.out.note(format!(
             "warning: {node} still has the data of volume {0}, which no replica uses now; a job that needs it waits until `dunlin volume move {0} --node NODE`",

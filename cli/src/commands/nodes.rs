@@ -57,6 +57,14 @@ pub enum NodeCommand {
     Demote(RoleArgs),
     /// Remove a node from the cluster permanently: its key is refused from then on
     Rm(remove::RemoveArgs),
+    /// Let the other hosts go on with the schedules and the shared storage of nodes that are off
+    ///
+    /// Make sure first that the nodes are off. One that is only cut off goes on too, and its work then runs twice.
+    Release {
+        /// The nodes that do not answer
+        #[arg(required = true, value_name = "NODE")]
+        nodes: Vec<String>,
+    },
     /// End the open risks of a removed node whose disk is erased or in safe hands
     Forget {
         /// The name that the node had
@@ -148,6 +156,7 @@ pub async fn run(args: &NodesArgs, context: &mut Context) -> Result<Exit, Failur
         Some(NodeCommand::Promote(args)) => set_roles(args, "admin", context).await,
         Some(NodeCommand::Demote(args)) => set_roles(args, "node", context).await,
         Some(NodeCommand::Rm(args)) => remove::run(args, context).await,
+        Some(NodeCommand::Release { nodes }) => release(nodes, context).await,
         Some(NodeCommand::Forget { node }) => {
             let answer = context.client.forget_node(node).await?;
             report(
@@ -158,6 +167,23 @@ pub async fn run(args: &NodesArgs, context: &mut Context) -> Result<Exit, Failur
             Ok(Exit::Ok)
         }
     }
+}
+
+async fn release(nodes: &[String], context: &mut Context) -> Result<Exit, Failure> {
+    let request = dunlin_api::ReleaseRequest {
+        nodes: nodes.to_vec(),
+    };
+    let answer = context.client.release_nodes(&request).await?;
+    let names = nodes.join(" and ");
+    let text = if answer.changed {
+        format!(
+            "The other hosts go on without {names}. Start such a host only when it can reach them"
+        )
+    } else {
+        format!("Nothing waits for {names}")
+    };
+    report(context, &answer, &text)?;
+    Ok(Exit::Ok)
 }
 
 async fn change(update: &UpdateArgs, context: &mut Context) -> Result<Exit, Failure> {

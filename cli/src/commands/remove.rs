@@ -108,7 +108,11 @@ async fn name_losses(
             ))?;
     }
     for target in context.client.backup_targets().await.unwrap_or_default() {
-        if let Some(fault) = target.fault {
+        if target.is_automatic && target.address.strip_prefix("node:") == Some(node) {
+            context.out.note(format!(
+                "warning: {node} had the default backups of other hosts' data; they begin anew on another host"
+            ))?;
+        } else if let Some(fault) = target.fault {
             context.out.note(format!(
                 "warning: backup target {} cannot be used: {fault}",
                 target.name

@@ -108,8 +108,12 @@ fn print(status: &ClusterStatus, all: bool, out: &mut Output) -> Result<(), Fail
         1 => "1 incident".to_owned(),
         many => format!("{many} incidents"),
     };
+    let exposure = status
+        .exposure()
+        .map(|text| format!(" {text}"))
+        .unwrap_or_default();
     out.line(format!(
-        "{headline}. Nodes: {} of {} up. Services: {}.",
+        "{headline}. Nodes: {} of {} up. Services: {}.{exposure}",
         status.nodes_up,
         status.nodes,
         status.counts()
@@ -298,8 +302,8 @@ pub(super) async fn report(
     })
 }
 
-/// Says what a backup of the deployed services would lack, which of them would not start after the loss of a host, and
-/// which cannot follow their constraints.
+/// Says what a backup of the deployed services would lack, which of them would not start after the loss of a host,
+/// which cannot follow their constraints, and whether anybody would hear of their faults.
 pub(super) async fn report_data_risks(
     request: &DeployRequest,
     context: &mut Context,
@@ -310,13 +314,19 @@ pub(super) async fn report_data_risks(
         .status(&query_of(&keys_of(request)))
         .await
         .unwrap_or_default();
+    let risks_of_data = [
+        "one-copy",
+        "no-backup",
+        "unsaved-data",
+        "no-failover",
+        "misplaced",
+    ];
     let is_own = |risk: &&Finding| {
         let namespace = risk.name.split('/').nth(1);
-        ["no-backup", "unsaved-data", "no-failover", "misplaced"].contains(&risk.rule())
-            && request
-                .services
-                .iter()
-                .any(|one| Some(one.service.namespace()) == namespace)
+        let mut services = request.services.iter();
+        risk.rule() == "no-receiver"
+            || risks_of_data.contains(&risk.rule())
+                && services.any(|one| Some(one.service.namespace()) == namespace)
     };
     for risk in status.risks.iter().filter(is_own) {
         context.out.note(format!("risk: {risk}"))?;

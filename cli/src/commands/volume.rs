@@ -6,6 +6,7 @@ pub(super) mod history;
 mod older;
 mod project;
 mod promote;
+mod protect;
 mod prune;
 mod relocate;
 pub(super) mod standby;
@@ -70,6 +71,8 @@ pub enum VolumeCommand {
     Move(MoveArgs),
     /// Continue with a standby copy of a volume after its node is lost
     Promote(PromoteArgs),
+    /// Give projects from 0.5.0 the standby copy and the nightly backups that new ones get
+    Protect(protect::ProtectArgs),
 }
 
 /// A volume's name.
@@ -163,6 +166,7 @@ pub async fn run(args: &VolumeArgs, context: &mut Context) -> Result<Exit, Failu
         VolumeCommand::Import(args) => import(args, context).await,
         VolumeCommand::Copy(args) => project::copy(args, context).await,
         VolumeCommand::Move(args) => relocate::run(args, context).await,
+        VolumeCommand::Protect(args) => protect::run(args, context).await,
         VolumeCommand::Promote(args) => promote::run(args, context).await,
     }
 }

@@ -102,6 +102,24 @@ pub struct BackupPolicy {
 impl BackupPolicy {
     /// Maximum number of volumes with a backup policy in one service.
     pub const MAX: usize = 32;
+
+    /// The schedule of volumes that have none of their own, unless a user sets another.
+    pub fn nightly() -> Self {
+        Self {
+            schedule: Schedule {
+                cron: "0 3 * * *".to_owned(),
+                ..Schedule::default()
+            },
+            keep: KeepBackups {
+                last: Some(5),
+                daily: Some(7),
+                weekly: Some(4),
+                monthly: Some(6),
+                ..KeepBackups::default()
+            },
+            ..Self::default()
+        }
+    }
 }
 
 /// How many backups are kept: the most recent ones, and the newest of each hour, day, week, month and year.

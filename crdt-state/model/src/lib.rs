@@ -17,6 +17,7 @@ mod depend;
 pub mod devices;
 mod disk;
 mod docker;
+mod electorate;
 mod filter;
 mod floating;
 mod git;
@@ -53,6 +54,7 @@ pub mod previous_release;
 mod private;
 mod progress;
 mod project;
+mod protection;
 mod published;
 mod queue;
 mod quota;
@@ -102,6 +104,7 @@ pub use daily::{DailyUse, Hours, LimitBounds, ReservationBounds, advised_reserva
 pub use depend::{Condition, Dependency};
 pub use disk::{DiskCause, DiskFault};
 pub use docker::{Dialect, DockerRecord};
+pub use electorate::{Acknowledgement, Electorate};
 pub use filter::PortFilter;
 pub use floating::{FloatingAddress, FloatingReport, hardware_address};
 pub use git::{

@@ -98,6 +98,7 @@ mod tests {
                     addresses: Vec::new(),
                     updated_at_restart: None,
                     outputs: crate::Outputs::default(),
+                    has_begun: false,
                 };
                 (NodeId::from_bytes([node; 32]), claim)
             },

@@ -54,6 +54,16 @@ pub struct Policy {
     /// Whether the volumes of its project are backed up before the service is added or updated.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub backup_before_update: bool,
+    /// Whether its data gets a standby copy, nightly backups and a backup before a new image without a key for them.
+    /// A new service gets `true`. Absent for a service from before these defaults, until a user asks for them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protects: Option<bool>,
+    /// Whether its first deploy had several replicas, so that its anonymous volumes are scratch space.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub began_with_several: bool,
+    /// Whether a deploy has found a `VOLUME` in its image that no mount covers.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_image_volumes: bool,
     /// Whether updates start the new replica first, though the file names no order.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub starts_first: bool,
@@ -66,7 +76,7 @@ pub struct Policy {
     /// Milliseconds for which a copy or backup may pause the writers of its volumes; 10 s when absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_pause_ms: Option<u64>,
-    /// Paths in its replicas whose data need not be saved, with all below them. They raise no risk.
+    /// Paths in its replicas that hold no data, with all below them. They get no default copies, and raise no risk.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub disposable: BTreeSet<String>,
     /// Whether the service's data may be on a different node than the data of its project's other services.

@@ -10,5 +10,5 @@ mod phrase;
 
 pub use copies::CopyAbilities;
 pub use gate::{UPGRADE_FIRST, is_too_old};
-pub use marks::FEATURE_LEVEL;
+pub use marks::{FEATURE_LEVEL, knows_electorate};
 pub use phrase::Phrase;

@@ -88,6 +88,16 @@ pub struct NodeReport {
     /// [`super::MAX_VOLUMES`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub pauses: BTreeMap<super::VolumeId, u64>,
+    /// The approximate bytes of the volumes on this node that the default copies may cover: at most
+    /// [`super::MAX_VOLUMES`].
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub sizes: BTreeMap<super::VolumeId, u64>,
+    /// The bytes, rounded down, that default copies of other nodes' data may still take here. Absent if the node takes
+    /// none, as on an SD card.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub room: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acknowledgement: Option<super::Acknowledgement>,
     /// Followed tags that this node polls without success: at most [`super::UncheckedTag::MAX`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unchecked_tags: Vec<super::UncheckedTag>,
@@ -249,6 +259,9 @@ pub struct Claim {
     /// Whether the slot was taken while its node may have been cut off. See [`super::prevails`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub provisional: bool,
+    /// Whether a replica that needs votes for its first start on a node has had that start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_begun: bool,
     /// Whether the application refuses its update for now, so that the next slots need not wait for it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub busy: bool,
@@ -280,6 +293,11 @@ impl FailedUpdate {
 }
 
 impl Claim {
+    /// Whether its node has started a replica for it, or may have.
+    pub fn may_have_run(&self) -> bool {
+        self.has_begun || self.phase != Phase::Claimed
+    }
+
     /// The restarts that users see. As in Docker, an update begins the count anew.
     pub fn restarts_since_update(&self) -> u32 {
         self.restarts
@@ -316,6 +334,7 @@ impl Claim {
             gang: None,
             expected: None,
             provisional: false,
+            has_begun: false,
             busy: false,
             fetched_at: None,
         }

@@ -52,12 +52,16 @@ fn is_for_one(mount: &VolumeMount) -> bool {
     if !mount.kind().is_bind() {
         return mount.scope == VolumeScope::Node;
     }
+    // On a bind mount, `allow_empty` means that its files are the same on every node.
+    !mount.allow_empty && may_hold_data(mount)
+}
+
+/// Whether a bind mount is neither a file with settings nor a path that many programs use at the same time.
+pub(crate) fn may_hold_data(mount: &VolumeMount) -> bool {
     let path = Path::new(&mount.source);
     let extension = path.extension().and_then(|end| end.to_str());
     let of_settings = extension.is_some_and(|end| OF_SETTINGS.contains(&end));
-    // On a bind mount, `allow_empty` means that its files are the same on every node.
-    let is_shared = mount.allow_empty;
-    !is_shared && !of_settings && !OF_HOST.iter().any(|place| path.starts_with(place))
+    !of_settings && !OF_HOST.iter().any(|place| path.starts_with(place))
 }
 
 /// Whether two services would write to one place while each expects exclusive access. Host sockets and the like are

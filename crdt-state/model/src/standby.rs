@@ -29,6 +29,9 @@ pub struct Standby {
     /// Whether the volumes of its services are copied and promoted without the rest of their project.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub alone: bool,
+    /// Whether no key has asked for it. Such a setting is derived, and never stored.
+    #[serde(skip)]
+    pub is_default: bool,
 }
 
 /// The action taken when the node with the data is lost.
@@ -56,6 +59,7 @@ impl Default for Standby {
             limit: None,
             max_age_ms: None,
             alone: false,
+            is_default: false,
         }
     }
 }
@@ -73,7 +77,17 @@ impl Standby {
     const DEFAULT_LIMIT: u64 = 32 << 20;
     /// Pauses should take at most one part in this many of the time.
     pub const PAUSE_SHARE: u64 = 20;
+    /// The same for a copy that nobody has asked for. Backups and unusually long pauses still fit into 1 %.
+    const DEFAULT_PAUSE_SHARE: u64 = 150;
     const DEFAULT_EVERY_MS: u64 = 30_000;
+
+    /// The setting of a protected volume that has none of its own.
+    pub fn by_default() -> Self {
+        Self {
+            is_default: true,
+            ..Self::default()
+        }
+    }
 
     /// Sets an interval that the user has chosen.
     pub fn set_every(&mut self, every_ms: u64) {
@@ -87,6 +101,10 @@ impl Standby {
     /// Milliseconds between refreshes that each take this pause. A copy stays young enough to take over even if one
     /// refresh fails.
     pub fn interval(&self, pause_ms: u64) -> u64 {
+        if self.is_default {
+            let stretched = pause_ms.saturating_mul(Self::DEFAULT_PAUSE_SHARE);
+            return stretched.max(self.every_ms);
+        }
         let stretched = pause_ms
             .saturating_mul(Self::PAUSE_SHARE)
             .min(self.max_age() / 2);

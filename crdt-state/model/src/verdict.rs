@@ -117,6 +117,7 @@ impl Finding {
     /// Whether it is a risk of losing data for good.
     pub fn endangers_data(&self) -> bool {
         [
+            "one-copy",
             "no-backup",
             "unsaved-data",
             "partly-saved",
@@ -256,6 +257,28 @@ pub struct SiteCounts {
 }
 
 impl ClusterStatus {
+    /// What no default can protect, as one sentence; `None` if there is nothing.
+    pub fn exposure(&self) -> Option<String> {
+        const MAX_NAMES: usize = 3;
+        let of_rule = |rule| self.risks.iter().filter(move |risk| risk.rule() == rule);
+        let single: Vec<&str> = of_rule("one-copy")
+            .filter_map(|risk| risk.name.split('/').nth(1))
+            .collect();
+        let names = single[..single.len().min(MAX_NAMES)].join(", ");
+        let data = match single.len().saturating_sub(MAX_NAMES) {
+            0 => format!("Data of {names} has no second copy"),
+            more => format!("Data of {names} and {more} more has no second copy"),
+        };
+        let is_unheard = of_rule("no-receiver").next().is_some();
+        if single.is_empty() {
+            is_unheard.then(|| "Alerts reach nobody.".to_owned())
+        } else if is_unheard {
+            Some(format!("{data}, and alerts reach nobody."))
+        } else {
+            Some(format!("{data}."))
+        }
+    }
+
     /// The number of services at each level: `1 down, 3 ok`.
     pub fn counts(&self) -> String {
         let levels = self

@@ -84,8 +84,8 @@ fn is_node_scope(scope: &VolumeScope) -> bool {
 
 impl VolumeMount {
     /// An anonymous volume, as declared by an image's `VOLUME` or by `volumes: ["/data"]`. Each slot has its own, named
-    /// after the mount point, so that the slot's next container finds it again. The slot follows the node with the data
-    /// while that node is alive, and otherwise starts with an empty volume.
+    /// after the mount point, so that the slot's next container finds it again. The mount itself does not pin the slot:
+    /// its node [reports](HeldVolume::is_written) whether the volume has data.
     pub fn anonymous(target: &str) -> Self {
         Self {
             source: format!("{ANONYMOUS}{}", name_of_place(target)),
@@ -376,6 +376,9 @@ pub struct HeldVolume {
     /// What keeps the node from serving with the data. It holds only for one run of the daemon.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub impediment: Option<super::Impediment>,
+    /// Set for an anonymous volume that holds data of its service, and is no scratch space.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_written: bool,
 }
 
 /// A record that a volume's data was handed to another node.
@@ -395,6 +398,11 @@ pub struct Succession {
 }
 
 impl HeldVolume {
+    /// Whether it is an anonymous volume that its slot can do without.
+    pub fn is_scratch(&self) -> bool {
+        self.volume.kind() == VolumeKind::Anonymous && !self.is_written
+    }
+
     pub fn lineage_on(&self, node: NodeId) -> Lineage {
         let derived = || {
             Lineage::begin(
@@ -556,6 +564,7 @@ mod tests {
             succeeds: None,
             lineage: None,
             impediment: None,
+            is_written: false,
         };
         let beats = |x: HeldVolume, y: HeldVolume| {
             assert_eq!(HeldVolume::compare((a, &x), (b, &y)), Ordering::Greater);

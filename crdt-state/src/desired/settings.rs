@@ -4,7 +4,7 @@
 //! an earlier program.
 
 use super::leftovers::Leftovers;
-use crate::model::BackupPolicy;
+use crate::model::{BackupPolicy, Electorate};
 use crate::model::{Delivery, template_namespace};
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -57,6 +57,7 @@ pub enum Setting {
     Binding(NodeId, Binding),
     /// By the key of a removed node or person. `None` once an admin has accepted them.
     Leftovers(String, Option<Box<Leftovers>>),
+    Electorate(Electorate),
 }
 
 /// The name and zone with which a node first appeared. They decide which site's secrets and backups it gets, so they
@@ -99,6 +100,7 @@ impl Setting {
             Self::Issuer(node, _) => format!("issuer-{node}"),
             Self::Binding(node, _) => binding_name(*node),
             Self::Leftovers(key, _) => format!("leftovers-{key}"),
+            Self::Electorate(_) => "electorate".to_owned(),
             Self::Catalogue(_) => "catalogue".to_owned(),
             Self::Backups(..) => "backups".to_owned(),
             Self::RegistryHelper(registry, _) => format!(
@@ -142,6 +144,18 @@ impl Settings {
     pub fn backups(&self) -> Option<(&BackupPolicy, u64)> {
         match self.get("backups")? {
             Setting::Backups(policy, since) => Some((policy.as_deref()?, *since)),
+            _ => None,
+        }
+    }
+
+    /// Whether a user has switched off the backups of volumes that have no schedule of their own.
+    pub fn refuses_backups(&self) -> bool {
+        matches!(self.get("backups"), Some(Setting::Backups(None, _)))
+    }
+
+    pub fn electorate(&self) -> Option<&Electorate> {
+        match self.get("electorate")? {
+            Setting::Electorate(electorate) if !electorate.hosts.is_empty() => Some(electorate),
             _ => None,
         }
     }

@@ -321,6 +321,7 @@ fn trust_audience(key: TrustKey, desired: &Desired) -> Option<Audience> {
                 Some(
                     Setting::AdmitUntil(_)
                     | Setting::Catalogue(_)
+                    | Setting::Electorate(_)
                     | Setting::Leftovers(..)
                     | Setting::Address(..)
                     | Setting::Plugin(..)

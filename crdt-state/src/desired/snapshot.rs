@@ -321,6 +321,39 @@ impl Service {
         self.spec.job.is_some() && self.jobs.run.is_none()
     }
 
+    /// The instant of a scheduled run, in milliseconds since the Unix epoch.
+    pub fn instant(&self) -> Option<u64> {
+        let id = &self.jobs.run.as_ref()?.id;
+        id.time().filter(|_| matches!(id, RunId::Instant(_)))
+    }
+
+    /// Whether it is a scheduled run whose slots each begin on one node at most, which may retry them. Voters remember
+    /// each slot, and the members of a gang and preempted replicas are meant to begin again elsewhere.
+    pub fn begins_once(&self) -> bool {
+        self.instant().is_some()
+            && !self.spec.policy.is_strict()
+            && !self.spec.policy.preemptible
+            && !self.is_gang()
+            && self.replicas <= super::validate::job::MAX_ONCE
+    }
+
+    /// Whether it is the one replica that writes to shared storage, and gets its votes from the cluster's electorate.
+    pub fn is_sole_writer(&self) -> bool {
+        let spec = &self.spec;
+        self.replicas == 1
+            && spec.policy.protects.is_some()
+            && !spec.policy.is_strict()
+            && spec.mode == Mode::Replicated
+            && spec.job.is_none()
+            && spec.autoscale.is_none()
+            && spec.writes_shared_storage()
+    }
+
+    /// Whether a slot's replica must have ended before another node starts the next one.
+    pub fn is_exclusive(&self) -> bool {
+        self.spec.policy.is_strict() || self.is_sole_writer() || self.begins_once()
+    }
+
     /// Whether the service is a job's run in which no slot may ever start twice.
     pub fn is_once(&self) -> bool {
         let run = self.jobs.run.as_ref().map(|run| &run.id);

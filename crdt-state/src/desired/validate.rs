@@ -6,7 +6,7 @@ mod container;
 mod files;
 mod health;
 mod identity;
-mod job;
+pub(super) mod job;
 mod placement;
 mod plugin;
 mod pod;

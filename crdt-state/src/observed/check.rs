@@ -153,6 +153,7 @@ fn check_volumes(report: &NodeReport) -> Result<(), BadRegister> {
         ForgottenBackup::MAX,
     )?;
     list("the list of pauses", report.pauses.len(), MAX_VOLUMES)?;
+    list("the list of sizes", report.sizes.len(), MAX_VOLUMES)?;
     list("the list of removed data", report.kept.len(), MAX_KEPT)
 }
 
@@ -382,6 +383,9 @@ pub(super) fn host_of(report: &NodeReport) -> NodeReport {
         copies: report.copies.clone(),
         forgotten_backups: report.forgotten_backups.clone(),
         pauses: report.pauses.clone(),
+        sizes: report.sizes.clone(),
+        room: report.room,
+        acknowledgement: report.acknowledgement,
         unchecked_tags: report.unchecked_tags.clone(),
         operations: report.operations.clone(),
         kept: report.kept.clone(),
@@ -491,12 +495,13 @@ fn size_of_volumes(report: &NodeReport) -> usize {
         let impediment = held.impediment.map_or(0, |_| VOLUME);
         VOLUME + name(&held.volume) + given + backup + line(held.lineage.as_ref()) + impediment
     });
-    let pauses = report.pauses.keys().map(|volume| 32 + name(volume));
+    let measured = report.pauses.keys().chain(report.sizes.keys());
+    let measured = measured.map(|volume| 32 + name(volume));
     copies
         .chain(kept)
         .chain(volumes)
         .chain(forgotten)
-        .chain(pauses)
+        .chain(measured)
         .sum::<usize>()
         + report.nominees.len() * 4 * GIVEN
 }

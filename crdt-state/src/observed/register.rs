@@ -422,6 +422,9 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         copies,
         forgotten_backups,
         pauses,
+        sizes,
+        room,
+        acknowledgement,
         unchecked_tags,
         operations,
         kept,
@@ -463,6 +466,7 @@ fn same_host(a: &NodeReport, b: &NodeReport) -> bool {
         && *problems == b.problems
         && *notices == b.notices
         && (copies, pauses) == (&b.copies, &b.pauses)
+        && (sizes, room, acknowledgement) == (&b.sizes, &b.room, &b.acknowledgement)
         && *forgotten_backups == b.forgotten_backups
         && *started_at == b.started_at
 }

@@ -47,6 +47,7 @@ fn claim_of(name: &str, slot: Slot) -> Claim {
     Claim {
         gang: None,
         provisional: false,
+        has_begun: false,
         busy: false,
         fetched_at: None,
         expected: None,

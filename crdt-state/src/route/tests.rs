@@ -83,6 +83,7 @@ fn claim(name: &str, index: u32, phase: Phase, ready: bool) -> Claim {
         failed_update: None,
         addresses: Vec::new(),
         updated_at_restart: None,
+        has_begun: false,
     }
 }
 

@@ -72,6 +72,8 @@ pub(crate) struct Cluster {
     queue_rank: Rank,
     /// Whether any claim has had an expected use.
     knows_use: bool,
+    /// The members that this node reaches only through a relay.
+    pub(crate) relayed: BTreeSet<NodeId>,
 }
 
 /// A node, from membership, its register, or both.
@@ -120,6 +122,12 @@ pub(crate) struct RegisterChange {
 }
 
 impl Cluster {
+    /// Only the two nodes themselves know that a relay lies between them.
+    pub(crate) fn is_relayed(&self, one: NodeId, other: NodeId) -> bool {
+        one == self.me && self.relayed.contains(&other)
+            || other == self.me && self.relayed.contains(&one)
+    }
+
     pub(crate) fn new(me: NodeId) -> Self {
         let hash = node_hash(me);
         let myself = Node {
@@ -129,6 +137,7 @@ impl Cluster {
         Self {
             me,
             my_hash: hash,
+            relayed: BTreeSet::new(),
             is_leaf: false,
             nodes: BTreeMap::from([(me, myself)]),
             alive: BTreeMap::from([(me, hash)]),

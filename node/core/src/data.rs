@@ -6,6 +6,7 @@ pub mod adoption;
 pub mod backups;
 pub mod basis;
 pub mod create;
+pub mod defaults;
 pub mod drain;
 pub mod drivers;
 pub mod ending;
@@ -26,7 +27,7 @@ pub mod switch;
 
 use std::collections::BTreeSet;
 
-use dunlin_state::model::{Failover, NodeId, ServiceKey, StandbyCopy, VolumeId, VolumeKind};
+use dunlin_state::model::{Failover, NodeId, ServiceKey, StandbyCopy, VolumeId};
 
 use crate::cluster::volumes::copied;
 pub use crate::cluster::volumes::sets;
@@ -65,14 +66,26 @@ pub fn with_short_names(engine: &Engine, mut message: String) -> String {
 }
 
 pub fn has_standby(engine: &Engine, volume: &VolumeId) -> bool {
-    copied::setting(engine.desired(), volume).is_some_and(|(_, set)| set.copies > 0)
+    let setting = copied::setting(engine.cluster(), engine.desired(), volume);
+    setting.is_some_and(|(_, set)| set.copies > 0)
+}
+
+/// Whether a key asks for standby copies of the volume, and not only the default.
+pub fn asks_for_standby(engine: &Engine, volume: &VolumeId) -> bool {
+    let setting = copied::asked_setting(engine.cluster(), engine.desired(), volume);
+    setting.is_some_and(|(_, set)| set.copies > 0)
+}
+
+/// Whether a volume is anonymous, and is not copied or saved with its project.
+pub fn is_dispensable(engine: &Engine, volume: &VolumeId) -> bool {
+    crate::cluster::volumes::is_dispensable(engine.cluster(), engine.desired(), volume)
 }
 
 /// A volume of a node that is alive or was shut down, which would fail over to an older copy if the node were removed.
 pub fn failing_over_from(engine: &Engine, node: NodeId) -> Option<VolumeId> {
     let mut volumes = active_on(engine, node).into_iter();
     let is_auto = |volume: &VolumeId| {
-        copied::setting(engine.desired(), volume)
+        copied::asked_setting(engine.cluster(), engine.desired(), volume)
             .is_some_and(|(_, set)| set.failover == Failover::Auto)
     };
     volumes.find(is_auto).filter(|_| {
@@ -84,15 +97,15 @@ pub fn failing_over_from(engine: &Engine, node: NodeId) -> Option<VolumeId> {
     })
 }
 
-/// The named volumes that the cluster would lose with a node. The data of a global service belongs to its node.
+/// The data that the cluster would lose with a node. The data of a global service belongs to its node.
 pub fn lost_with(engine: &Engine, node: NodeId) -> impl Iterator<Item = VolumeId> {
     let (desired, copies) = (engine.desired(), engine.volumes().into_iter());
     copies
         .filter(move |copy| copy.node == node && copy.counts && copy.held.used)
+        .filter(|copy| !copy.held.is_scratch())
         .map(|copy| copy.held.volume)
         .filter(move |volume| {
-            volume.kind() != VolumeKind::Anonymous
-                && !crate::services::backups::is_of_global(desired, volume)
+            !crate::services::backups::is_of_global(desired, volume)
                 && drivers::check(desired, volume).is_ok()
         })
 }

@@ -226,6 +226,8 @@ pub enum VolumeEvent {
     Saved(VolumeId, BackupMark),
     /// A further count is on the disk of the volumes. No copy records it before the engine knows it.
     Progressed(dunlin_state::model::Progress),
+    /// A replica has written data to this anonymous volume.
+    Written(VolumeId),
     /// What copying these volumes together has cost, or would cost.
     Measured(Vec<VolumeId>, Measured),
 }
@@ -480,6 +482,10 @@ pub enum ReportPart {
     Upgrade(Option<UpgradeReport>),
     /// All present faults of this node's disks. An empty list ends them.
     Disks(Vec<dunlin_state::model::DiskFault>),
+    /// The bytes that default copies may still take on this node's disk; `None` if it takes none.
+    Room(Option<u64>),
+    /// The members that this node reaches only through a relay. No report has them.
+    Relayed(BTreeSet<NodeId>),
     /// The certificates of services that this node has or lacks.
     Identities(IdentityStates),
     /// What running replicas have used in the last minute.

@@ -7,9 +7,11 @@
 pub mod autoscale;
 pub mod backups;
 pub mod depend;
+pub(crate) mod electorate;
 pub(crate) mod git;
 pub(crate) mod instances;
 pub(crate) mod jobs;
+pub(crate) mod lasting;
 mod pins;
 pub(crate) mod places;
 pub(crate) mod rollout;
@@ -34,6 +36,7 @@ use pins::Pins;
 use rollout::Steering;
 use rollout::fallback::Fallbacks;
 
+pub use electorate::NotReleased;
 pub use jobs::scheduled_at;
 pub use rollout::release::Stay;
 pub use rollout::restarts::is_restarting;
@@ -60,6 +63,7 @@ pub(crate) struct Services {
     dependents: Dependents,
     pub(crate) pins: Pins,
     pub(crate) voters: voters::Replacements,
+    pub(crate) electorate: electorate::Changes,
     pub(crate) scaling: Scaling,
 }
 
@@ -79,6 +83,7 @@ impl Services {
             dependents: Dependents::default(),
             pins: Pins::default(),
             voters: voters::Replacements::default(),
+            electorate: electorate::Changes::default(),
             scaling: Scaling::new(claims),
         }
     }
@@ -107,6 +112,7 @@ impl Services {
         let desired = self.expansion.expand(desired, now.wall, held);
         self.written = written;
         self.pins.changed();
+        self.electorate.changed();
         let (mut desired, windows) = with_windows(desired, now.wall);
         if view.pausing {
             drain(view.me(), &mut desired);
@@ -134,6 +140,7 @@ impl Services {
             self.ends.poll_timeout(),
             self.pins.poll_timeout(),
             self.voters.poll_timeout(),
+            self.electorate.poll_timeout(),
             self.steering.poll_timeout(),
             self.fallbacks.poll_timeout(),
             self.scaling.poll_timeout(),
@@ -152,6 +159,7 @@ impl Services {
 
     pub(crate) fn replace_voters(&mut self, view: &ClusterView, now: Now, out: &mut Outbox) {
         self.voters.review(&self.written, view, now, out);
+        self.electorate.review(view, now, out);
     }
 
     /// Proposes that services name the node to which their files have moved.

@@ -11,10 +11,12 @@ mod disks;
 mod drift;
 mod endings;
 mod expected;
+mod exposure;
 mod failover;
 mod gaps;
 mod git;
 mod groups;
+mod held_back;
 mod hosts;
 mod leftovers;
 mod members;
@@ -72,6 +74,7 @@ pub mod rule {
     pub const REGISTRY: &str = "registry-failing";
     pub const PULLS: &str = "pulls-failing";
     pub const JOB_FAILED: &str = "job-failed";
+    pub const HELD_BACK: &str = "held-back";
     pub const GIT_FAILED: &str = "git-failed";
     pub const DISK_FILLING: &str = "disk-filling";
     pub const DISK_FAILING: &str = "disk-failing";
@@ -103,6 +106,8 @@ pub mod rule {
     pub const OWN_NAMESPACE: &str = "own-namespace";
     pub const REMOVED_NODE: &str = "removed-node";
     pub const REMOVED_USER: &str = "removed-user";
+    pub const ONE_COPY: &str = "one-copy";
+    pub const NO_RECEIVER: &str = "no-receiver";
     pub const NO_BACKUP: &str = "no-backup";
     pub const UNSAVED: &str = "unsaved-data";
     pub const NO_FAILOVER: &str = "no-failover";
@@ -268,6 +273,7 @@ pub(crate) fn faults(view: &ClusterView, scope: Scope<'_>, now: Now) -> Faults {
     for fault in others
         .chain(sites::splits(view))
         .chain(reverted::faults(view))
+        .chain(held_back::faults(view))
     {
         add(&mut faults, fault);
     }
@@ -328,7 +334,11 @@ pub(crate) fn status(view: &ClusterView, scope: Scope<'_>, now: Now) -> ClusterS
     groups::gather_pulls(&view.desired, &mut faults);
     groups::gather_lapses(&mut faults);
     let sees = |namespace: &str| scope.is_none_or(|scope| names_namespace(scope, namespace));
-    faults.retain(|_, fault| fault.namespace.as_deref().map_or(scope.is_none(), sees));
+    faults.retain(|_, fault| match &fault.namespace {
+        Some(namespace) => sees(namespace),
+        // Alerts that reach nobody concern each project.
+        None => scope.is_none() || fault.finding.rule() == rule::NO_RECEIVER,
+    });
     let (risks, best) = take_risks(&mut faults);
     let unchecked = hosts::unchecked(view, services(view, scope));
     let findings = faults

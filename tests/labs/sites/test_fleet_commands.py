@@ -55,6 +55,7 @@ nodes
 nodes ps {site}1
 nodes inspect {site}1
 nodes promote {site}1 ! leaf
+nodes release {site}1 ! answers
 ls
 ps p--at-{site}/db
 get pods -n p--at-{site}
@@ -113,6 +114,7 @@ config rm p--at-{site}/menu
 volume ls
 volume inspect p--at-{site}/p_data
 volume history p--at-{site}/p_data
+volume protect p
 volume create p--at-{site}/p_data
 volume export p--at-{site}/p_data -o {work}/{site}.tar
 volume move p--at-{site}/p_data --node {site}2 a! {site}2

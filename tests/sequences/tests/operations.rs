@@ -47,7 +47,7 @@ const EXCUSED: &[(&str, &[Route])] = &[
     (
         "they change which copy has the data, and no service; the sequences of copies are their model",
         routes! {
-            CreateVolume RemoveVolume RemoveBackup RekeyBackupTarget ReplaceBackupTarget
+            CreateVolume RemoveVolume ProtectData RemoveBackup RekeyBackupTarget ReplaceBackupTarget
         },
     ),
     (
@@ -74,7 +74,7 @@ const EXCUSED: &[(&str, &[Route])] = &[
     (
         "they concern hosts, people or alerts, and no project",
         routes! {
-            Admit Join RemoveNode AcceptName ForgetNode ForgetUser Role Ticket RevokeTicket Redeem Pause Halt AddAddress RemoveAddress
+            Admit Join RemoveNode AcceptName ReleaseNodes ForgetNode ForgetUser Role Ticket RevokeTicket Redeem Pause Halt AddAddress RemoveAddress
             AddPrivateNetwork RemovePrivateNetwork
             StartUpgrade CancelUpgrade UploadProgram
             AddUser UpdateUser RemoveUser LogOutUser UserTicket CreateToken RemoveToken SilenceAlert DefineRole RemoveRole CheckProvider

@@ -31,6 +31,8 @@ pub enum Fault {
     /// All hosts lose power.
     Blackout,
     Lie(usize),
+    /// Not a fault in itself: a new host joins, while the network is whole.
+    Arrive(usize),
     /// Not a fault in itself: a user moves a volume.
     MoveData,
     /// Not a fault in itself: a user promotes a copy of lost data.
@@ -77,6 +79,7 @@ pub(super) fn strike(world: &mut Simulation, fault: Fault) {
                 world.start(host, None);
             }
         }
+        Fault::Arrive(host) => arrive(world, host),
         Fault::StartAnew(host) => {
             let mut others = (0..world.hosts.len()).filter(|other| *other != host);
             let through = others.find(|other| world.hosts[*other].is_up());
@@ -90,16 +93,7 @@ pub(super) fn strike(world: &mut Simulation, fault: Fault) {
         Fault::OneWay(host) => one_way(world, host),
         Fault::Heal => world.network.heal(),
         Fault::Stall(host, micros) => stall(world, host, micros),
-        Fault::StallThird => {
-            for host in 0..world.hosts.len() {
-                let micros = world.rng.random_range(SECOND / 2..2 * SECOND);
-                // Two back-to-back stalls would act as one stall of up to four seconds.
-                let rested = world.hosts[host].stalled_until + SECOND <= world.now;
-                if world.rng.random_bool(1.0 / 3.0) && rested {
-                    stall(world, host, micros);
-                }
-            }
-        }
+        Fault::StallThird => stall_third(world),
         Fault::DiskFull(host, full) => world.hosts[host].disk.full = full,
         Fault::WorkloadDies(host) => {
             let event = world.hosts[host].runtime.crash_one(&mut world.rng);
@@ -167,4 +161,26 @@ fn cut_off(world: &mut Simulation) {
     world.links_changed();
     workload::forget_spreading(world);
     check::forget_lost(world);
+}
+
+/// A host can join only through a member that answers, so it waits for one.
+fn arrive(world: &mut Simulation, host: usize) {
+    let Some(through) = world.hosts.iter().position(|member| member.is_up()) else {
+        world.plan(world.now + SECOND, Fault::Arrive(host));
+        return;
+    };
+    world.network.heal();
+    world.hosts[host].is_absent = false;
+    world.start(host, Some(through));
+}
+
+fn stall_third(world: &mut Simulation) {
+    for host in 0..world.hosts.len() {
+        let micros = world.rng.random_range(SECOND / 2..2 * SECOND);
+        // Two back-to-back stalls would act as one stall of up to four seconds.
+        let rested = world.hosts[host].stalled_until + SECOND <= world.now;
+        if world.rng.random_bool(1.0 / 3.0) && rested {
+            stall(world, host, micros);
+        }
+    }
 }

@@ -67,6 +67,9 @@ pub enum Scenario {
     Quota,
     /// Strict singletons must never run twice, while nodes die, freeze and are cut off, and clocks jump.
     Strict,
+    /// Writers of shared storage and schedules have no key, and must not run twice all the same. The cluster has two
+    /// hosts at first, and may grow while hosts die and the network splits.
+    Sole,
     /// Like `Strict`, with standby copies of the data on other nodes. Worst-case faults strike during a failover.
     Standby,
     /// Like `Standby`, but the host that takes over dies between the promotions of a replica's two volumes.
@@ -103,7 +106,7 @@ pub enum Scenario {
 
 impl Scenario {
     /// The scenarios that run without `--scenario`.
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 29] = [
         Self::Calm,
         Self::Crash,
         Self::Partition,
@@ -132,6 +135,7 @@ impl Scenario {
         Self::Site,
         Self::Evacuation,
         Self::Pods,
+        Self::Sole,
     ];
 
     /// The scenarios that run only when they are named.
@@ -170,6 +174,7 @@ impl Scenario {
             Self::Quota => "quota",
             Self::Projects => "projects",
             Self::Strict => "strict",
+            Self::Sole => "sole",
             Self::Standby => "standby",
             Self::Interrupted => "interrupted",
             Self::Evacuation => "evacuation",
@@ -226,6 +231,7 @@ impl Scenario {
             | Self::Quota
             | Self::Projects
             | Self::Strict
+            | Self::Sole
             | Self::Standby
             | Self::Interrupted
             | Self::Evacuation
@@ -264,6 +270,7 @@ impl Scenario {
             | Self::Quota
             | Self::Projects
             | Self::Strict
+            | Self::Sole
             | Self::Standby
             | Self::Interrupted
             | Self::Evacuation
@@ -315,6 +322,7 @@ impl Scenario {
             Self::Quota => Variety::Bounded,
             Self::Projects => Variety::Projects,
             Self::Strict => Variety::Strict,
+            Self::Sole => Variety::Sole,
             Self::Standby | Self::Interrupted | Self::Evacuation => Variety::Standby,
             Self::Volumes | Self::Forget => Variety::Volumes,
             Self::Autoscale => Variety::Following,
@@ -374,6 +382,11 @@ impl Scenario {
         if self == Self::Strict && world.rng.random_bool(0.5) {
             world.ops.variety = Variety::Once;
         }
+        if self == Self::Sole && world.rng.random_bool(0.5) {
+            for late in world.hosts.iter_mut().skip(2) {
+                late.is_absent = true;
+            }
+        }
     }
 }
 
@@ -425,6 +438,11 @@ pub fn run(
         Scenario::Placement => return test_cluster::run(nodes, services, REPLICAS, STACK, seed),
         _ => {}
     }
+    let nodes = match seed % 3 {
+        0 if scenario == Scenario::Sole => nodes.min(2),
+        1 if scenario == Scenario::Sole => nodes.min(3),
+        _ => nodes,
+    };
     let mut world = Simulation::new(nodes, seed, scenario.weather(), scenario.temper());
     scenario.set_rules(&mut world);
     if scenario == Scenario::Standby {
@@ -512,6 +530,9 @@ fn look(world: &mut Simulation, at: u64) {
 
 fn form(world: &mut Simulation) {
     for host in 0..world.hosts.len() {
+        if world.hosts[host].is_absent {
+            continue;
+        }
         let through = (host > 0).then(|| world.rng.random_range(0..host));
         world.start(host, through);
         let pause = world.rng.random_range(1_000..20_000);

@@ -149,6 +149,8 @@ pub(super) enum Variety {
     Standby,
     /// Like `Strict`, plus at-most-once jobs.
     Once,
+    /// Writers of shared storage with one replica, and scheduled jobs. None has voters of its own.
+    Sole,
     Volumes,
     /// Services with one volume each, four per project.
     Projects,
@@ -202,6 +204,11 @@ impl Writes {
 pub(super) fn service(number: usize) -> ServiceKey {
     // The name is a valid label by construction.
     ServiceKey::new("default", &format!("s{number}")).unwrap_or_else(|e| unreachable!("{e}"))
+}
+
+pub(super) fn is_rival(key: &ServiceKey) -> bool {
+    let number = key.name().strip_prefix('s').map(str::parse::<usize>);
+    matches!(number, Some(Ok(RIVALS..)))
 }
 
 /// Whether replicas with this image can start and then respond.

@@ -142,6 +142,7 @@ fn report(claims: u32) -> NodeReport {
         failed_update: None,
         addresses: Vec::new(),
         updated_at_restart: None,
+        has_begun: false,
     };
     NodeReport {
         name: "n1".to_owned(),

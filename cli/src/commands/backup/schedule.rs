@@ -2,20 +2,11 @@
 
 use clap::Args;
 use dunlin_api::{DefaultBackups, Exit};
-use dunlin_state::model::{BackupPolicy, KeepBackups, Schedule};
+use dunlin_state::model::{BackupPolicy, Schedule};
 
 use crate::commands::{operation, user};
 use crate::context::Context;
 use crate::failure::Failure;
-
-const KEEP: KeepBackups = KeepBackups {
-    last: Some(5),
-    hourly: None,
-    daily: Some(7),
-    weekly: Some(4),
-    monthly: Some(6),
-    yearly: None,
-};
 
 /// Arguments of `dunlin backup schedule`.
 #[derive(Debug, Args)]
@@ -32,8 +23,9 @@ pub struct ScheduleArgs {
 }
 
 pub(super) async fn run(args: &ScheduleArgs, context: &mut Context) -> Result<Exit, Failure> {
+    let nightly = BackupPolicy::nightly();
     let cron = if args.when == "nightly" {
-        "0 3 * * *"
+        &nightly.schedule.cron
     } else {
         &args.when
     };
@@ -46,8 +38,7 @@ pub(super) async fn run(args: &ScheduleArgs, context: &mut Context) -> Result<Ex
         policy: (cron != "off").then(|| BackupPolicy {
             schedule,
             to: args.to.clone(),
-            keep: KEEP,
-            ..BackupPolicy::default()
+            ..nightly.clone()
         }),
     };
     let answer = operation::patient(&context.client)

@@ -247,7 +247,7 @@ async fn add(args: &AddArgs, context: &mut Context) -> Result<Exit, Failure> {
         .client
         .add_backup_target(&args.name, &request)
         .await?;
-    if !earlier.is_empty() && !context.json {
+    if earlier.iter().any(|target| !target.is_automatic) && !context.json {
         context.out.note(format!(
             "note: all schedules keep their target; to save to {0}, run `dunlin backup schedule nightly --to {0}`, or name it with 'to' in a volume's 'backup' key",
             added.name
@@ -331,7 +331,11 @@ async fn list(context: &mut Context) -> Result<Exit, Failure> {
                 }
                 (None, false) => Cell::toned("waits for its key", Tone::Bad),
             },
-            Cell::from(target.schedule.as_deref().unwrap_or("-")),
+            Cell::from(match &target.schedule {
+                Some(schedule) => schedule,
+                None if target.is_automatic => "default backups",
+                None => "-",
+            }),
         ]);
     }
     context.out.table(&table)?;

@@ -31,6 +31,7 @@ impl Setup<'_> {
         // A target on a node cannot move outside the cluster, so a given place becomes a further target.
         let known = targets
             .iter()
+            .filter(|target| !target.is_automatic)
             .filter(|target| args.backups.is_none() || !target.address.starts_with("node:"))
             .max_by_key(|target| (target.schedule.is_some(), target.name == TARGET));
         let address = self.value(
@@ -57,8 +58,10 @@ impl Setup<'_> {
         }
         let file = RecoveryFile::read(path).ok();
         for other in targets.iter().filter(|other| {
-            file.as_ref()
-                .is_some_and(|file| !file.targets.contains_key(&other.name))
+            !other.is_automatic
+                && file
+                    .as_ref()
+                    .is_some_and(|file| !file.targets.contains_key(&other.name))
         }) {
             self.context.out.note(format!(
                 "warning: the recovery file lacks the target {}; keep its passphrase too",

@@ -174,6 +174,8 @@ async fn data_of_a_project_that_is_on_the_node_does_not_move() {
         let volumes = ["shop/shop_db", "shop/shop_media"].map(|name| Volume {
             name: None,
             basis: None,
+            is_written: false,
+            is_watched: false,
             volume: name.parse().unwrap(),
             used_by: vec!["shop/web".parse().unwrap()],
             copies: vec![copy("n1", true), copy("n2", false)],

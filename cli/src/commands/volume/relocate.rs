@@ -3,11 +3,11 @@
 use clap::Args;
 use dunlin_api::{Exit, Snapshot, SnapshotQuery, Volume, VolumeMove, VolumeMoved, VolumeQuery};
 use dunlin_compose::units;
-use dunlin_deploy::coverage::{left_out, plain_binds};
+use dunlin_deploy::coverage::plain_binds;
 use dunlin_state::model::{DataOperation, VolumeId, VolumeKind};
 
 use crate::commands::backup;
-use crate::context::{Context, names};
+use crate::context::Context;
 use crate::failure::Failure;
 
 /// Arguments of `dunlin volume move`.
@@ -55,14 +55,6 @@ pub(super) async fn run(args: &MoveArgs, context: &mut Context) -> Result<Exit, 
             shown
         };
         backup::each_answer(output, !context.json, context, show).await?;
-    }
-    if is_bare(&args.volume, context) {
-        let left = known.iter().filter(|known| !is_on(known, &args.node));
-        let has_moved = |volume| all.iter().any(|moved| moved.volumes.contains(volume));
-        let left = left.filter(|known| !has_moved(&known.volume));
-        let own = left.filter(|known| known.volume.namespace() == names::namespace(&args.volume));
-        own.filter_map(|known| left_out(known, "moved"))
-            .try_for_each(|note| context.out.note(note))?;
     }
     if all.is_empty() && !context.json {
         let text = format!("all data of {} is on {}", args.volume, args.node);

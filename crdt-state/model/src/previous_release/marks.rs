@@ -9,7 +9,12 @@ use crate::{
 };
 
 /// The level that a node reports. With a lower one, 0.5.0 would refuse features to the whole cluster.
-pub const FEATURE_LEVEL: u32 = 13;
+pub const FEATURE_LEVEL: u32 = 14;
+
+/// Whether a node knows the [`Electorate`](crate::Electorate). 0.5.0 neither asks it nor votes in it.
+pub fn knows_electorate(host: &crate::NodeReport) -> bool {
+    host.feature_level >= FEATURE_LEVEL
+}
 
 fn at_least(mark: &str, generation: u32) -> Constraint {
     let key = format!("{}{mark}", Constraint::DEVICE_PREFIX);

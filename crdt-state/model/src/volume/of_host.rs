@@ -24,6 +24,10 @@ pub struct HostVolume {
     /// Whether nodes keep it apart from all other paths of their hosts, so that it needs no access to hosts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_enclosed: bool,
+    /// Whether the deploy could not see its size, and no key has asked for it. It may be a media library, so the
+    /// cluster's schedule saves it only within the limit of the default copies.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unseen: bool,
 }
 
 impl HostVolume {
@@ -39,6 +43,7 @@ impl HostVolume {
             path: path.to_owned(),
             origin,
             is_enclosed: false,
+            is_unseen: false,
         }
     }
 

@@ -28,8 +28,9 @@ pub(super) fn check(key: &ServiceKey, now: &Service, then: &ServiceSpec) -> Resu
     }
 }
 
-/// A rollback keeps the voters of the current specification.
+/// A rollback keeps the voters of the current specification, and the protection that it has got since.
 pub(super) fn keep(mut spec: ServiceSpec, now: &Service) -> ServiceSpec {
+    spec.inherit(&now.spec);
     if now.running && now.spec.policy.is_strict() && spec.policy.is_strict() {
         spec.policy.voters.clone_from(&now.spec.policy.voters);
     }

@@ -10,7 +10,7 @@ use crate::timetable::Timetable;
 const MAX_RETRIES: u32 = 1_000;
 
 /// Maximum number of slots in an at-most-once run: the voters remember each slot.
-const MAX_ONCE: u32 = 64;
+pub(in crate::desired) const MAX_ONCE: u32 = 64;
 
 /// Longest time allowed in a job: one year.
 const MAX_JOB_MS: u64 = 366 * 86_400_000;

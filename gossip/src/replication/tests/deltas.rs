@@ -58,6 +58,7 @@ fn report(claims: u32, ready: bool) -> Box<NodeReport> {
         addresses: Vec::new(),
         updated_at_restart: None,
         outputs: dunlin_state::model::Outputs::default(),
+        has_begun: false,
     };
     Box::new(NodeReport {
         name: "host".to_owned(),

@@ -7,6 +7,7 @@ use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 use crate::io::Outbox;
 use crate::placement::{NodeView, matches_constraints};
+use crate::services::electorate::Jury;
 use crate::services::rollout::sites;
 
 /// Milliseconds for which an echo proves contact: longer than the pause between two rounds.
@@ -34,6 +35,10 @@ pub(super) fn abstains(
         && !sites::may_begin(&run.job, updated, view)
     {
         return true;
+    }
+    // A run that needs a grant may wait for it here. Any other scheduled run begins only in sight of most voters.
+    if let Some(jury) = Jury::of(view, key, service) {
+        return !service.begins_once() && !jury.is_dissolved && !jury.lacking(view).is_empty();
     }
     let (roams, is_cut_off) = (view.is_roaming(view.me()), view.isolation.is_cut_off());
     if !(roams || is_cut_off && view.lacks_manager()) {

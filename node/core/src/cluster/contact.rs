@@ -20,7 +20,7 @@ pub enum Echo {
 }
 
 impl ClusterView {
-    fn host_of(&self, node: NodeId) -> Option<&dunlin_state::model::NodeReport> {
+    pub(crate) fn host_of(&self, node: NodeId) -> Option<&dunlin_state::model::NodeReport> {
         match node == self.me() {
             true => Some(&self.host),
             false => Some(&self.roster.entries().get(&node)?.host),
@@ -32,18 +32,16 @@ impl ClusterView {
             .is_some_and(|host| is_roaming(&self.desired, node, host))
     }
 
+    pub(crate) fn zone_of(&self, node: NodeId) -> Option<&String> {
+        let intent = self.desired.nodes.get(&node);
+        let set = intent.and_then(|intent| intent.labels.get(ZONE_LABEL));
+        set.or(self.host_of(node)?.labels.get(ZONE_LABEL))
+    }
+
     pub(crate) fn shares_site(&self, node: NodeId) -> bool {
-        let zone = |node| {
-            let set = self
-                .desired
-                .nodes
-                .get(&node)
-                .and_then(|intent| intent.labels.get(ZONE_LABEL));
-            set.or(self.host_of(node)?.labels.get(ZONE_LABEL))
-        };
-        let mine = zone(self.me());
+        let mine = self.zone_of(self.me());
         node == self.me()
-            || mine == zone(node)
+            || mine == self.zone_of(node)
                 && (mine.is_some() || !self.is_roaming(self.me()) && !self.is_roaming(node))
     }
 

@@ -48,6 +48,7 @@ fn claim(service: u8, slot: u32, epoch: u64, leaving: bool) -> Claim {
         failed_update: None,
         addresses: Vec::new(),
         updated_at_restart: None,
+        has_begun: false,
     }
 }
 

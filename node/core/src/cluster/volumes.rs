@@ -6,8 +6,8 @@
 //! the node with the authoritative copy: other nodes do not bid for it, claim it or start it.
 //!
 //! Anonymous volumes belong to their slot regardless of its specification, since often only the image declares them.
-//! They bind the slot for as long as their node is alive. After that the slot starts with empty volumes elsewhere,
-//! which is reported.
+//! One that its node reports as written is [needed] like a named one. Any other is scratch space: it binds the slot only
+//! while its node is alive.
 
 mod atlas;
 pub(crate) mod awaited;
@@ -15,6 +15,7 @@ pub(crate) mod continuity;
 pub(crate) mod copied;
 pub(crate) mod copies;
 pub(crate) mod costs;
+pub(crate) mod defaults;
 pub(crate) mod fences;
 pub(crate) mod files;
 mod known;
@@ -30,6 +31,7 @@ mod together;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use dunlin_state::desired::Desired;
 use dunlin_state::model::{
     BackupMark, Cause, DirectState, NodeId, ServiceKey, ServiceSpec, Slot, SlotId, VolumeId,
     VolumeKind, VolumeScope,
@@ -259,7 +261,7 @@ impl fmt::Display for Elsewhere {
 }
 
 /// The slot that owns an anonymous volume. On each node, the slot of a daemon service counts as the first.
-fn owner(volume: &VolumeId) -> Option<SlotId> {
+pub(crate) fn owner(volume: &VolumeId) -> Option<SlotId> {
     let (service, slot) = volume
         .replica()
         .filter(|_| volume.kind() == VolumeKind::Anonymous)?;
@@ -278,6 +280,42 @@ pub(crate) fn is_unnamed_of(volume: &VolumeId, slot: &SlotId) -> bool {
         && volume.replica() == Some((slot.service.name(), index))
 }
 
+/// The anonymous volumes of a slot that hold data.
+pub(crate) fn written<'a>(
+    cluster: &'a Cluster,
+    spec: &'a ServiceSpec,
+    slot: &'a SlotId,
+) -> impl Iterator<Item = &'a VolumeId> {
+    let atlas = cluster.atlas();
+    atlas.unnamed_of(slot).filter(move |volume| {
+        atlas.home(volume).is_some_and(|(_, held)| held.is_written) && spec.keeps_anonymous(volume)
+    })
+}
+
+/// The volumes without which a slot does not start, and that are copied and saved together.
+///
+/// An upgrade copies nothing by itself, so a service from before the defaults only waits for its anonymous data.
+pub(crate) fn needed<'a>(
+    cluster: &'a Cluster,
+    spec: &'a ServiceSpec,
+    slot: &'a SlotId,
+) -> impl Iterator<Item = VolumeId> + 'a {
+    let named = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
+    let anonymous = written(cluster, spec, slot).filter(|_| spec.policy.protects.is_some());
+    named.chain(anonymous.cloned())
+}
+
+/// Whether a volume is anonymous, and no slot [needs](needed) it.
+pub(crate) fn is_dispensable(cluster: &Cluster, desired: &Desired, volume: &VolumeId) -> bool {
+    let Some(slot) = owner(volume) else {
+        return false;
+    };
+    match desired.services.get(&slot.service) {
+        Some(service) => needed(cluster, &service.spec, &slot).all(|other| other != *volume),
+        None => (cluster.atlas().home(volume)).is_none_or(|(_, held)| held.is_scratch()),
+    }
+}
+
 /// The existing volumes and the folders that bind a slot, each with the node that has its data or that takes over from that node.
 fn binding<'a>(
     cluster: &'a Cluster,
@@ -288,8 +326,7 @@ fn binding<'a>(
     let heir = standby::heir(cluster, spec, slot);
     // Once a standby copy replaces a node's named volumes, its anonymous ones cannot hold the slot there.
     let is_left = move |node: NodeId, since: u64| {
-        let mut pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
-        pinning.any(|volume| {
+        needed(cluster, spec, slot).any(|volume| {
             let home = atlas.home(&volume);
             let is_home = home.is_some_and(|(home, _)| home == node);
             // The node may have returned, and set its data aside, before the slot has started elsewhere.
@@ -305,21 +342,26 @@ fn binding<'a>(
             is_kept && heir.is_some() || !is_home && (is_kept || is_replaced())
         })
     };
-    let named = spec.volumes.iter().filter_map(move |mount| {
-        let volume = mount.pinning(slot)?;
-        let origin = mount.part_of.as_ref().map(|whole| whole.origin);
-        let home = atlas.home(&volume).map(|(home, _)| home).or(origin)?;
+    let named = needed(cluster, spec, slot).filter_map(move |volume| {
+        let origin = || {
+            let whole = spec.host_volumes().find(|one| one.name == volume.name());
+            whole.map(|whole| whole.origin)
+        };
+        let home = atlas.home(&volume).map(|(home, _)| home).or_else(origin)?;
         let heir = heir.filter(|_| standby::is_lost(cluster, &volume));
         Some((volume, heir.unwrap_or(home)))
     });
     let unnamed = atlas.unnamed_of(slot).filter_map(move |volume| {
         let (home, held) = atlas.home(volume)?;
-        let lives = match cluster.health(home) {
-            NodeHealth::Alive | NodeHealth::Suspect => true,
-            NodeHealth::Gone | NodeHealth::Left => false,
-        };
-        (held.used && lives && !is_left(home, held.since) && !volume.is_displaced_by(&spec.volumes))
-            .then(|| (volume.clone(), home))
+        let is_data = held.is_written && spec.keeps_anonymous(volume);
+        let is_needed = is_data && spec.policy.protects.is_some();
+        let holds = is_data || cluster.health(home).holds_claims();
+        (held.used
+            && holds
+            && !is_needed
+            && !is_left(home, held.since)
+            && !volume.is_displaced_by(&spec.volumes))
+        .then(|| (volume.clone(), home))
     });
     named.chain(unnamed)
 }
@@ -362,8 +404,7 @@ pub(crate) fn inherited(
     node: NodeId,
 ) -> Option<(VolumeId, NodeId)> {
     standby::heir(cluster, spec, slot).filter(|heir| *heir == node)?;
-    let mut named = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
-    named.find_map(|volume| {
+    needed(cluster, spec, slot).find_map(|volume| {
         let (home, _) = cluster.atlas().home(&volume)?;
         (home != node).then_some((volume, home))
     })
@@ -371,8 +412,8 @@ pub(crate) fn inherited(
 
 /// The slot's volumes that are on lost nodes, each with its latest generation on any node other than this one.
 pub(crate) fn lost(cluster: &Cluster, spec: &ServiceSpec, slot: &SlotId) -> Vec<(VolumeId, u64)> {
-    let pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
-    let lost = pinning.filter_map(|volume| Some((lost_generation(cluster, &volume)?, volume)));
+    let lost = needed(cluster, spec, slot)
+        .filter_map(|volume| Some((lost_generation(cluster, &volume)?, volume)));
     lost.map(|(generation, volume)| (volume, generation))
         .collect()
 }

@@ -69,7 +69,7 @@ const MAX_PAUSE_MS: u64 = 3_000;
 
 /// Milliseconds after startup in which a running replica may continue without votes. The votes are being requested, and
 /// the runtime still enforces the previous lease. A busy host takes seconds to reconnect.
-const FRESH_MS: u64 = 5_000;
+pub(crate) const FRESH_MS: u64 = 5_000;
 
 /// Maximum votes that a node has outstanding; each takes a few hundred bytes.
 const MAX_VOTES: usize = 4_096;
@@ -227,6 +227,18 @@ impl Leases {
             let agrees = |voter| lease.counted.get(voter) == Some(&lease.data.voters);
             lease.is_valid(now) && voters.iter().all(agrees)
         })
+    }
+
+    /// Whether each of these voters has a valid vote for this node.
+    pub(crate) fn has_votes_of(&self, slot: &SlotId, voters: &[NodeId], now: u64) -> bool {
+        self.held.get(slot).is_some_and(|lease| {
+            let is_valid = |until: &u64| *until > now.saturating_add(FENCE_MS);
+            (voters.iter()).all(|voter| lease.granted.get(voter).is_some_and(is_valid))
+        })
+    }
+
+    pub(crate) fn is_valid(&self, slot: &SlotId, now: u64) -> bool {
+        self.held.get(slot).is_some_and(|lease| lease.is_valid(now))
     }
 
     /// Sets the slots that need a lease, each with its voters.

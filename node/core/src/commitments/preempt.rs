@@ -88,7 +88,11 @@ impl Occupied<'_> {
             let priority = service.spec.policy.priority;
             let moves = match claim.slot.slot {
                 // A part of a job that must never start twice could not be restarted elsewhere.
-                Slot::Replica(_) => service.spec.mode == Mode::Replicated && !service.is_once(),
+                Slot::Replica(_) => {
+                    service.spec.mode == Mode::Replicated
+                        && !service.is_once()
+                        && !service.begins_once()
+                }
                 // It would be claimed again at once.
                 Slot::Node(_) => false,
             };

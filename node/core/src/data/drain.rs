@@ -91,7 +91,13 @@ impl Drain {
         nodes.iter().map(|candidate| candidate.node).find_map(|to| {
             let plan = plan_move(engine, volume, to).ok()?;
             // A host that is shutting down only has time to update an existing standby copy.
-            let has_time = !engine.is_pausing() || plan.volumes.iter().all(|v| has_copy(to, v));
+            // A reboot must not move a project whose copy nobody has asked for.
+            let has_time = !engine.is_pausing()
+                || plan.volumes.iter().all(|volume| has_copy(to, volume))
+                    && plan
+                        .volumes
+                        .iter()
+                        .any(|one| super::asks_for_standby(engine, one));
             has_time.then_some((plan, to))
         })
     }

@@ -90,10 +90,10 @@ pub fn pending_stop(
     let mut parts = vec![format!(
         "{node} does not answer: {name} may still run there, and is {fate} when {node} is back"
     )];
-    let held = register.report.volumes.iter().filter(|held| held.used);
+    let held = register.report.volumes.iter();
+    let held = held.filter(|held| held.used && !held.is_scratch());
     let volumes = held.map(|held| &held.volume).filter(|volume| {
-        let is_named =
-            volume.kind() != VolumeKind::Anonymous && volume.kind() != VolumeKind::PlainBind;
+        let is_named = volume.kind() != VolumeKind::PlainBind;
         // The specification of a removed service is no longer at hand.
         let is_its = || match service {
             Some(service) => volume.is_used_by(key, &service.spec.volumes),

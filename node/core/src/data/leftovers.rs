@@ -45,7 +45,8 @@ pub fn find(engine: &Engine, wall: u64) -> Leftovers {
             return atlas.has_ended(volume, &line);
         };
         let has_enough = || {
-            let wanted = setting(engine.desired(), volume).map_or(0, |(_, standby)| standby.copies);
+            let wanted =
+                setting(cluster, engine.desired(), volume).map_or(0, |(_, standby)| standby.copies);
             let newer = history::standbys(engine, volume)
                 .into_iter()
                 .filter(|other| other.is_reachable && other.copy.at > copy.at);
@@ -140,6 +141,5 @@ pub fn is_remembered(engine: &Engine, kept: &KeptData, wall: u64) -> bool {
     };
     kept.kind == CopyKind::Removed
         && !kept.lineage.is_unknown()
-        && kept.volume.kind() != VolumeKind::Anonymous
         && (wall < kept.at.saturating_add(REMEMBER_MS) || has_leftover())
 }

@@ -52,7 +52,7 @@ pub fn in_the_way(engine: &Engine) -> Vec<BTreeSet<VolumeId>> {
     let older = older.filter(|volume| {
         volume.kind() != VolumeKind::PlainBind
             && in_place(engine, volume).contains(&me)
-            && setting(desired, volume).is_some()
+            && setting(cluster, desired, volume).is_some()
     });
     let older = BTreeSet::from_iter(older.cloned());
     if older.is_empty() {
@@ -77,7 +77,7 @@ fn sender(engine: &Engine, volume: &VolumeId) -> Option<NodeId> {
 
 fn needs_me(engine: &Engine, volume: &VolumeId, set: &BTreeSet<VolumeId>) -> bool {
     let (me, cluster, desired) = (engine.me().node, engine.cluster(), engine.desired());
-    let found = sender(engine, volume).zip(setting(desired, volume));
+    let found = sender(engine, volume).zip(setting(cluster, desired, volume));
     found.is_some_and(|(home, (service, standby))| {
         let places = places_with(cluster, desired, (home, Some(me)), set, &service);
         places.contains(&me) && places.len() <= standby.copies as usize

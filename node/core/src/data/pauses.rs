@@ -48,7 +48,8 @@ pub fn allow(service: &ServiceKey, needed_ms: u64) -> String {
 }
 
 fn asks_for_tracking(engine: &Engine, volume: &VolumeId) -> bool {
-    setting(engine.desired(), volume).is_some_and(|(_, standby)| standby.track_blocks)
+    setting(engine.cluster(), engine.desired(), volume)
+        .is_some_and(|(_, standby)| standby.track_blocks)
 }
 
 /// A tracker that has missed a write is not trusted again.
@@ -129,7 +130,7 @@ fn long_pause(engine: &Engine, copied: &Copied, volumes: &[VolumeId]) -> Option<
     if pause < limit && !(costs().any(Cost::is_established) && (needed > every || is_near)) {
         return None;
     }
-    let (service, standby) = setting(engine.desired(), volumes.first()?)?;
+    let (service, standby) = setting(engine.cluster(), engine.desired(), volumes.first()?)?;
     let cost = format!(
         "standby copies pause the writers of {} for {}",
         names(engine, volumes),

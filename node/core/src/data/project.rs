@@ -55,13 +55,13 @@ impl ProjectData {
                     other => found.leave_out(key, mount, &other),
                 }
             }
-            let all = places::inventory(desired, engine.cluster().atlas(), (key, service));
-            for (place, _) in all {
-                if let Place::Anonymous(volume) = place {
-                    found.left_out.insert(format!(
-                        "{volume} is left out, since it has no name in the Compose file"
-                    ));
-                }
+            for volume in places::anonymous_data(engine.cluster(), key, service) {
+                found.parts.push(Part {
+                    volume: volume.clone(),
+                    name: volume.local_name(),
+                    mounts: Default::default(),
+                    lineage: None,
+                });
             }
         }
         for part in &mut found.parts {

@@ -81,8 +81,8 @@ pub enum Pick<'a> {
 pub fn plan(engine: &Engine, lost: &VolumeCopy, pick: Pick<'_>) -> Result<Promotion, VolumeError> {
     let (cluster, volume) = (engine.cluster(), &lost.held.volume);
     let volumes = set(engine, volume, lost.node);
-    // Calls to a service with standby copies pass the proxy, and so end with the daemon.
-    if setting(engine.desired(), volume).is_none() {
+    // Calls to a service that asks for standby copies pass the proxy, and so end with the daemon.
+    if !super::asks_for_standby(engine, volume) {
         super::create::check_no_calls(engine, volume)?;
     }
     let to = match pick {
@@ -142,8 +142,10 @@ pub fn companions(
         .into_iter()
         .flatten()
     {
-        let Some(((home, _), (_, standby))) =
-            cluster.atlas().home(&volume).zip(setting(desired, &volume))
+        let Some(((home, _), (_, standby))) = cluster
+            .atlas()
+            .home(&volume)
+            .zip(setting(cluster, desired, &volume))
         else {
             continue;
         };
@@ -176,7 +178,7 @@ pub fn others(engine: &Engine, promoted: &BTreeSet<VolumeId>) -> Vec<VolumeId> {
         .volumes()
         .into_iter()
         .filter(|copy| {
-            copy.counts && copy.held.used && copy.held.volume.kind() != VolumeKind::Anonymous
+            copy.counts && copy.held.used && !super::is_dispensable(engine, &copy.held.volume)
         })
         .map(|copy| copy.held.volume)
         .collect();
@@ -194,8 +196,8 @@ fn set(engine: &Engine, volume: &VolumeId, home: NodeId) -> BTreeSet<VolumeId> {
     let mut there = active_on(engine, home);
     there.retain(|volume| volume.kind() != VolumeKind::PlainBind);
     let mut volumes = Together::find(engine.desired(), volume, &there).volumes;
-    // The slot recreates anonymous volumes.
-    volumes.retain(|other| other.kind() != VolumeKind::Anonymous || other == volume);
+    // The slot recreates its scratch space.
+    volumes.retain(|other| !super::is_dispensable(engine, other) || other == volume);
     volumes
 }
 

@@ -13,12 +13,12 @@ use crate::cluster::liveness::NodeHealth;
 use crate::cluster::sites::is_metered;
 use crate::cluster::volumes::copied::{copied_sets, setting};
 use crate::cluster::volumes::copies::BLOCKED_BY_OLDER;
-use crate::cluster::volumes::{age, costs, fences};
+use crate::cluster::volumes::{age, costs, defaults, fences};
 use crate::cluster::voters;
 use crate::engine::Engine;
 use crate::planning::standby::places;
-use crate::services::backups::first_target;
-use crate::services::backups::is_left_behind;
+use crate::services::backups::automatic::is_automatic;
+use crate::services::backups::{asked_policy, first_target, is_left_behind};
 
 /// Milliseconds that a refresh may take on top of two intervals.
 const LATE_COPY_MS: u64 = 30_000;
@@ -82,7 +82,7 @@ impl Protection {
         let mut copies = history::standbys(engine, volume);
         copies.retain(|standby| standby.is_reachable && standby.node != node);
         if let Some((service, standby)) =
-            setting(desired, volume).filter(|(_, standby)| standby.copies > 0)
+            setting(cluster, desired, volume).filter(|(_, standby)| standby.copies > 0)
         {
             let metered = |node| {
                 cluster
@@ -128,9 +128,16 @@ impl Protection {
                     "{fresh} of {wanted} standby copies are up to date: {why}"
                 ));
             }
-            if wanted > 0 {
+            if standby.is_default {
+                // Nobody has asked for the copy, so its lack is only the risk `one-copy`.
+                self.lapses.clear();
+                self.drained = None;
+                self.pace = self.pace.filter(|_| !copies.is_empty());
+            } else if wanted > 0 {
                 self.check_failover(engine, volume, &service, standby);
             }
+        } else {
+            self.is_copying = defaults::awaits_size(cluster, desired, volume);
         }
         let newest = copies
             .into_iter()
@@ -248,7 +255,7 @@ impl Protection {
         (node, held): (NodeId, &HeldVolume),
         wall: u64,
     ) -> Option<(u64, String)> {
-        let policy = engine.backup_policy(&held.volume);
+        let policy = asked_policy(engine.cluster(), engine.desired(), &held.volume);
         if policy.is_none() && held.backup.is_none() {
             return None;
         }
@@ -259,7 +266,10 @@ impl Protection {
             .map(|key| key.name())
             .collect();
         if let Some(policy) = policy {
-            let fault = match (policy.to.as_deref(), targets.len()) {
+            let of_users = targets
+                .iter()
+                .filter(|name| !is_automatic(engine.desired(), name));
+            let fault = match (policy.to.as_deref(), of_users.count()) {
                 (Some(to), _) if !targets.contains(&to) => {
                     Some(format!("there is no target '{to}'"))
                 }
@@ -311,8 +321,10 @@ impl Protection {
             }
             Some(_) | None => return Some((backup.at, format!("backup in {}", backup.target))),
         };
-        self.lapses
-            .push(format!("its backup in {} is on {place}", backup.target));
+        if policy.is_some() || !is_automatic(engine.desired(), &backup.target) {
+            self.lapses
+                .push(format!("its backup in {} is on {place}", backup.target));
+        }
         None
     }
 }

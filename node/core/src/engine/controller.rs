@@ -201,6 +201,8 @@ impl Controller {
         out.append(of_replicas);
         for node in self.distrusted.take_due(now.mono) {
             self.dirty.extend(self.view.cluster.trust(node));
+            self.dirty.extend(self.services.jobs().cloned());
+            self.services.electorate.changed();
             self.claims_changed(now);
             self.addresses_changed = true;
             out.push(Request::RoutesChanged);
@@ -259,6 +261,10 @@ impl Controller {
         self.services.replace_voters(&self.view, now, out);
         self.replicas.review_keys(&self.view, now, out);
         self.replicas.review_votes(&self.view, now, out);
+        let own = self.view.cluster.register(self.view.me());
+        if own.is_some_and(|own| own.report.acknowledgement != self.replicas.acknowledgement()) {
+            return self.settle(now, out);
+        }
         debug_assert!(self.is_within_capacity(), "more committed than there is");
         if !self.published {
             self.published = true;
@@ -373,9 +379,17 @@ impl Controller {
             self.replicas.look_at_data(now);
         }
         self.heed_reminders(register, now);
+        let known = self.view.cluster.register(register.node);
+        let is_news_of_voter = known.is_some_and(|known| {
+            known.version.boot != register.version.boot
+                || known.report.acknowledgement != register.report.acknowledgement
+        });
         let ask_roomier = is_own || self.auctioneer.has_unplaced();
         let change = self.view.cluster.set_register(register, ask_roomier);
         self.dirty.extend(change.services);
+        if change.first || change.volumes || is_news_of_voter {
+            self.services.electorate.changed();
+        }
         if change.first {
             self.dirty
                 .extend(self.staged().cloned().collect::<Vec<_>>());
@@ -482,7 +496,11 @@ impl Controller {
         if new.trust.settings.is_tight() && !Arc::ptr_eq(&old.trust, &new.trust) {
             self.pools_changed(now);
         }
-        if self.view.is_leaf() && old.trust != new.trust {
+        let has_other_voters = old.trust.settings.electorate() != new.trust.settings.electorate();
+        if has_other_voters {
+            self.dirty.extend(self.services.jobs().cloned());
+        }
+        if has_other_voters || self.view.is_leaf() && old.trust != new.trust {
             self.review_all_own();
         }
         if old.rebalancing != new.rebalancing {
@@ -575,6 +593,7 @@ impl Controller {
         self.dirty.extend(touched);
         self.addresses_changed = true;
         self.alerts.changed(now.mono);
+        self.services.electorate.changed();
         self.view.roster.note_health(node, health, now.wall);
         self.claims_changed(now);
         out.push(Request::NodeHealth { node, health });

@@ -200,6 +200,15 @@ impl Engine {
         self.controller.view().is_roaming(node)
     }
 
+    /// The change that passes over the schedules and the shared storage of nodes that a person knows to be off.
+    pub fn release(
+        &self,
+        nodes: &[NodeId],
+        wall: u64,
+    ) -> Result<Option<Command>, crate::services::NotReleased> {
+        crate::services::electorate::release(self.controller.view(), nodes, wall)
+    }
+
     /// The members that would run a global service if they were not away.
     pub fn away(&self, key: &ServiceKey) -> Vec<NodeId> {
         let view = self.controller.view();

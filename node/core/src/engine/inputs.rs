@@ -240,6 +240,7 @@ impl Engine {
                 self.controller.take_over(volume, generation, self.now)
             }
             VolumeEvent::Dropped(volume) => self.controller.drop_volume(&volume, self.now),
+            VolumeEvent::Written(volume) => self.controller.volume_written(&volume, self.now),
             VolumeEvent::Progressed(progress) => self.controller.progressed(progress),
             VolumeEvent::Measured(volumes, measured) => self
                 .controller

@@ -7,6 +7,7 @@ use dunlin_state::model::ServiceKey;
 use super::Engine;
 use crate::cluster::voters;
 use crate::io::Effect;
+use crate::services::lasting;
 
 impl Engine {
     pub(super) fn propose(
@@ -48,6 +49,7 @@ impl Engine {
         let ends = commands.iter().filter_map(|one| self.finish_before(one));
         let mut all = Vec::from_iter(ends.take(MAX_COMMANDS.saturating_sub(commands.len())));
         for mut command in commands {
+            lasting::fill(&mut command, self.desired());
             voters::fill(&mut command, self.cluster(), self.desired());
             if let Command::Deploy {
                 service,

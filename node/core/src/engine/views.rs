@@ -299,7 +299,7 @@ impl Engine {
         self.controller.due_backups(wall)
     }
 
-    pub fn backup_policy(&self, volume: &VolumeId) -> Option<&BackupPolicy> {
+    pub fn backup_policy(&self, volume: &VolumeId) -> Option<BackupPolicy> {
         self.controller.backup_policy(volume)
     }
 

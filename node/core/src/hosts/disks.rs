@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use dunlin_state::model::{DiskCause, VolumeId};
 
-use crate::cluster::volumes::copied::setting;
+use crate::cluster::volumes::copied::asked_setting;
 use crate::engine::Engine;
 
 /// Ticks between probes.
@@ -100,9 +100,11 @@ pub fn written_volumes(engine: &Engine) -> BTreeMap<VolumeId, bool> {
         })
     };
     let held = report.volumes.into_iter();
-    let held = held.filter(|held| held.given.is_none() && is_written(&held.volume));
+    let held =
+        held.filter(|held| held.given.is_none() && (held.is_written || is_written(&held.volume)));
     let held = held.map(|held| {
-        let is_copied = setting(desired, &held.volume).is_some_and(|(_, set)| set.copies > 0);
+        let asked = asked_setting(engine.cluster(), desired, &held.volume);
+        let is_copied = asked.is_some_and(|(_, set)| set.copies > 0);
         (held.volume, is_copied)
     });
     let copies = report.copies.into_iter().map(|copy| (copy.volume, true));

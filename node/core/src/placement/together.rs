@@ -264,7 +264,7 @@ fn has_data(key: &ServiceKey, spec: &ServiceSpec) -> bool {
     let named = volumes.any(|mount| {
         (!mount.read_only || mount.part_of.is_some()) && mount.pinning(&slot).is_some()
     });
-    named || files::of_slot(spec, &slot).next().is_some()
+    named || spec.expects_anonymous_data() || files::of_slot(spec, &slot).next().is_some()
 }
 
 fn first_slot(service: &ServiceKey) -> SlotId {

@@ -340,7 +340,7 @@ impl Planner<'_, '_> {
                 .after
                 .spec_of(&claim.revision)
                 .is_some_and(|old| is_resize(old, spec))
-            && !spec.policy.is_strict()
+            && !self.after.is_exclusive()
             && volumes::pin(self.key, spec, claim.slot.slot).is_none();
         let has_place = || {
             self.room.nodes().into_iter().any(|other| {

@@ -11,11 +11,12 @@ use dunlin_state::model::{Availability, HeldVolume, NodeId, ServiceKey, Standby,
 use crate::cluster::Cluster;
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::sites::is_metered;
-use crate::cluster::volumes::copied::{copied_sets, is_copied, setting};
-use crate::cluster::volumes::{copies, costs, path_of_volume, sets};
+use crate::cluster::volumes::copied::{asked_setting, copied_sets, is_copied, setting};
+use crate::cluster::volumes::{copies, costs, defaults, path_of_volume, sets};
 use crate::hashing::{mix, node_hash, text_hash};
 use crate::placement::together::nodes_of;
 use crate::placement::{NodeView, matches_constraints};
+use crate::services::places::check_default_host;
 
 /// Volumes of this node that are copied together.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,7 +94,14 @@ fn copied(cluster: &Cluster, desired: &Desired, me: NodeId, hosts: Hosts) -> Opt
     };
     let leader = *hosts.keys().next().filter(|_| hosts.keys().all(is_able))?;
     let all = BTreeSet::from_iter(hosts.values().flatten().cloned());
-    let settings = Vec::from_iter(all.iter().filter_map(|volume| setting(desired, volume)));
+    let settings = all
+        .iter()
+        .filter_map(|volume| setting(cluster, desired, volume));
+    let mut settings: Vec<(ServiceKey, Standby)> = settings.collect();
+    // A volume without a key goes along with those that have one.
+    if settings.iter().any(|(_, standby)| !standby.is_default) {
+        settings.retain(|(_, standby)| !standby.is_default);
+    }
     let (first, mut standby) = settings
         .iter()
         .min_by_key(|(_, standby)| standby.every_ms)?
@@ -136,6 +144,33 @@ pub(crate) fn places(
     places_with(cluster, desired, (me, None), volumes, service)
 }
 
+/// The nodes that can take no copy of these volumes.
+fn taken(
+    cluster: &Cluster,
+    desired: &Desired,
+    volumes: &BTreeSet<VolumeId>,
+    vacated: Option<NodeId>,
+) -> BTreeSet<NodeId> {
+    // Skip nodes with other data of the volume, which must not be overwritten.
+    let mut taken: BTreeSet<NodeId> = volumes
+        .iter()
+        .flat_map(|volume| cluster.atlas().kept_on(volume))
+        .filter(|node| Some(*node) != vacated)
+        .collect();
+    // A takeover would replace the files of other services that mount the same path there.
+    let paths = Vec::from_iter(
+        volumes
+            .iter()
+            .filter_map(|one| path_of_volume(desired, one)),
+    );
+    let strangers = desired.services.iter().filter(|(key, other)| {
+        let shares = |volume: &VolumeId| volume.is_used_by(key, &other.spec.volumes);
+        paths.iter().any(|path| other.spec.mounts_part_of(path)) && !volumes.iter().any(shares)
+    });
+    taken.extend(strangers.flat_map(|(key, other)| nodes_of(cluster, key, &other.spec)));
+    taken
+}
+
 /// Like [`places`], as if the node `vacated` had set its older copies aside.
 pub(crate) fn places_with(
     cluster: &Cluster,
@@ -157,23 +192,14 @@ pub(crate) fn places_with(
             .register(node)
             .is_some_and(|of| is_metered(desired, of))
     };
-    // Skip nodes with other data of the volume, which must not be overwritten.
-    let mut taken: BTreeSet<NodeId> = volumes
+    let taken = taken(cluster, desired, volumes, vacated);
+    let is_default = volumes
         .iter()
-        .flat_map(|volume| cluster.atlas().kept_on(volume))
-        .filter(|node| Some(*node) != vacated)
-        .collect();
-    // A takeover would replace the files of other services that mount the same path there.
-    let paths = Vec::from_iter(
-        volumes
-            .iter()
-            .filter_map(|one| path_of_volume(desired, one)),
-    );
-    let strangers = desired.services.iter().filter(|(key, other)| {
-        let shares = |volume: &VolumeId| volume.is_used_by(key, &other.spec.volumes);
-        paths.iter().any(|path| other.spec.mounts_part_of(path)) && !volumes.iter().any(shares)
-    });
-    taken.extend(strangers.flat_map(|(key, other)| nodes_of(cluster, key, &other.spec)));
+        .all(|volume| asked_setting(cluster, desired, volume).is_none());
+    let sizes = volumes
+        .iter()
+        .filter_map(|one| defaults::size(cluster, one));
+    let bytes = sizes.fold(0, u64::saturating_add);
     // Hash the service, so that all its volumes are copied to the same node and it can fail over there.
     let hash = text_hash(&service.to_string());
     let mut places: Vec<_> = cluster
@@ -187,13 +213,17 @@ pub(crate) fn places_with(
             let has_disk =
                 report.disk_ok && volumes.iter().all(|one| report.disk_fault(one).is_none());
             let takes = has_disk && view.availability == Availability::Active;
-            (takes && matches_constraints(&known.spec, service, &view)).then(|| {
-                let mut given = report.volumes.iter().filter(|held| held.given.is_some());
-                let has_one = report
-                    .copies
-                    .iter()
-                    .any(|copy| volumes.contains(&copy.volume))
-                    || given.any(|held| volumes.contains(&held.volume));
+            let mut given = report.volumes.iter().filter(|held| held.given.is_some());
+            let mut copies = report.copies.iter();
+            let has_one = copies.any(|copy| volumes.contains(&copy.volume))
+                || given.any(|held| volumes.contains(&held.volume));
+            let fits = if is_default {
+                let more = if has_one { 0 } else { bytes };
+                check_default_host(cluster, desired, service, [me, node], more).is_ok()
+            } else {
+                matches_constraints(&known.spec, service, &view)
+            };
+            (takes && fits).then(|| {
                 let is_apart = zone(node) != own_zone;
                 (
                     Reverse(has_one),

@@ -277,6 +277,10 @@ impl Reconciler {
         &self.shared.votes.nominees
     }
 
+    pub(crate) fn acknowledgement(&self) -> Option<dunlin_state::model::Acknowledgement> {
+        self.shared.votes.writers.acknowledgement
+    }
+
     /// Restarts failed replicas at once. The disk may have been their cause, and their backoff can be minutes by now.
     pub(crate) fn disk_repaired(&mut self, view: &ClusterView, now: Now, out: &mut Outbox) {
         let backs_off = |replica: &LocalReplica| {
@@ -441,6 +445,7 @@ impl Reconciler {
         let claims = || self.commitments.claims();
         let effects = votes.review(claims, &self.shared.takeovers, view, now);
         self.shared.changes.report |= votes.nominate(view, now);
+        self.shared.changes.report |= votes.acknowledge(claims(), view, now);
         self.on_votes(effects, view, now, out);
         if let Some(memory) = self.shared.votes.parts.take_unwritten(now.mono) {
             out.push(Request::Save(Write::Parts(memory)));

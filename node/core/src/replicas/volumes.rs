@@ -182,7 +182,8 @@ impl Volumes {
             else {
                 continue;
             };
-            let pinned = mount.pinning(slot).is_some();
+            let pinned = mount.pinning(slot).is_some()
+                || volumes::needed(&view.cluster, spec, slot).any(|other| other == volume);
             let is_new = || {
                 view.cluster.atlas().home(&volume).is_none()
                     && continuity::orphan(&view.cluster, &volume).is_none()
@@ -242,6 +243,14 @@ impl Volumes {
     ) {
         let continues = copies::active(&view.cluster, &volume)
             .is_some_and(|active| active.identity == line.identity);
+        let is_written = match line.cause {
+            _ if volume.kind() != VolumeKind::Anonymous => false,
+            Cause::Unknown | Cause::Create => false,
+            Cause::Move => {
+                (view.cluster.atlas().home(&volume)).is_some_and(|(_, old)| old.is_written)
+            }
+            _ => true,
+        };
         let held = HeldVolume {
             backup: view
                 .cluster
@@ -256,6 +265,7 @@ impl Volumes {
             succeeds: None,
             lineage: (line.cause != Cause::Unknown).then_some(line),
             impediment: None,
+            is_written,
         };
         let own = Own {
             held,
@@ -536,6 +546,19 @@ impl Volumes {
 
     pub(super) fn generation(&self, volume: &VolumeId) -> Option<u64> {
         Some(self.own.get(volume)?.held.generation)
+    }
+
+    /// Notes that an anonymous volume holds data.
+    pub(crate) fn mark_written(&mut self, volume: &VolumeId, me: NodeId) {
+        let Some(Own { held, .. }) = self.own.get_mut(volume) else {
+            return;
+        };
+        // Its copies must not be taken for those of a later volume with its name. Earlier backups name the derived line.
+        if held.lineage.is_none() && held.backup.is_none() {
+            let line = Lineage::begin(volume, me, held.generation, held.since, Cause::Create);
+            held.lineage = Some(line);
+        }
+        self.has_changed |= !std::mem::replace(&mut held.is_written, true);
     }
 
     /// Notes the newest backup of a volume that is here.

@@ -1,17 +1,23 @@
 //! Leases for strict singletons, and grants for job parts that must never start twice.
 
+mod writers;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use dunlin_state::Now;
-use dunlin_state::model::{Claim, NodeId, Phase, ServiceKey, ServiceSpec, Slot, SlotId};
+use dunlin_state::desired::Service;
+use dunlin_state::model::{
+    Claim, MAX_AHEAD_MS, NodeId, Phase, ServiceKey, ServiceSpec, Slot, SlotId,
+};
 
 use super::takeovers::Takeovers;
-use super::volumes::writers;
+use super::volumes::writers::halted;
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::volumes::{self, KnownData, fences};
 use crate::cluster::{ClusterView, voters};
 use crate::commitments::lease::parts::{self, Grants, Wanted};
 use crate::commitments::lease::{self, Leases, Memory, Message, Part};
+use crate::services::electorate::{self, Ballot, Jury};
 
 /// The votes that this node's replicas hold, and those that this node has cast as a voter.
 #[derive(Debug)]
@@ -19,7 +25,8 @@ pub(crate) struct Votes {
     me: NodeId,
     pub(super) leases: Leases,
     pub(super) parts: Grants,
-    /// Whether any service is a strict singleton.
+    pub(super) writers: writers::Writers,
+    /// Whether any service or run needs votes.
     any_strict: bool,
     /// For each lease, the claimed slots that run with it or wait for it.
     users: BTreeMap<SlotId, BTreeSet<SlotId>>,
@@ -39,17 +46,8 @@ pub(super) enum Effect {
     Leased(SlotId),
     /// The replica of this slot uses no lease any more.
     Unleased(SlotId),
-    /// This node may start a part of a job.
+    /// The permission to run a slot may have changed, and no deadline goes with it.
     Granted(SlotId),
-}
-
-impl From<lease::Effect> for Effect {
-    fn from(effect: lease::Effect) -> Self {
-        match effect {
-            lease::Effect::Send { to, message } => Self::Send { to, message },
-            lease::Effect::Changed(slot) => Self::Leased(slot),
-        }
-    }
 }
 
 impl Votes {
@@ -64,6 +62,7 @@ impl Votes {
             me,
             leases: Leases::new(me, seed ^ 3, now).with_token(token),
             parts: Grants::new(seed ^ 5, parts),
+            writers: writers::Writers::default(),
             any_strict: false,
             users: BTreeMap::new(),
             abandoned: BTreeMap::new(),
@@ -72,7 +71,11 @@ impl Votes {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<u64> {
-        let times = [self.leases.poll_timeout(), self.parts.poll_timeout()];
+        let times = [
+            self.leases.poll_timeout(),
+            self.parts.poll_timeout(),
+            self.writers.poll_timeout(),
+        ];
         times.into_iter().flatten().min()
     }
 
@@ -94,13 +97,16 @@ impl Votes {
     }
 
     pub(super) fn users_of(&self, lease: &SlotId) -> BTreeSet<SlotId> {
-        self.users.get(lease).cloned().unwrap_or_default()
+        let mut users = self.users.get(lease).cloned().unwrap_or_default();
+        let is_of_writer = self.writers.ballots().contains_key(lease);
+        users.extend(is_of_writer.then(|| lease.clone()));
+        users
     }
 
     /// Updates `any_strict` after desired state has changed.
     pub(super) fn note_strict(&mut self, view: &ClusterView) {
         let mut services = view.desired.services.values();
-        self.any_strict = services.any(|s| s.spec.policy.is_strict());
+        self.any_strict = services.any(Service::is_exclusive);
     }
 
     pub(super) fn handle(
@@ -119,8 +125,26 @@ impl Votes {
                 _ => KnownData::default(),
             };
             let effects = self.leases.handle(from, message, data, now.mono);
-            effects.into_iter().map(Effect::from).collect()
+            for effect in &effects {
+                if let lease::Effect::Send {
+                    message: Message::Granted { slot, .. },
+                    ..
+                } = effect
+                {
+                    self.writers.pass(slot);
+                }
+            }
+            self.of_leases(effects)
         }
+    }
+
+    fn of_leases(&self, effects: Vec<lease::Effect>) -> Vec<Effect> {
+        let effects = effects.into_iter().map(|effect| match effect {
+            lease::Effect::Send { to, message } => Effect::Send { to, message },
+            lease::Effect::Changed(slot) if self.writers.is_owned(&slot) => Effect::Granted(slot),
+            lease::Effect::Changed(slot) => Effect::Leased(slot),
+        });
+        effects.collect()
     }
 
     /// Asks again for votes that are about to expire or have not been granted yet.
@@ -129,9 +153,10 @@ impl Votes {
         let mut effects = Vec::new();
         if due.is_some_and(|at| at <= now.mono) {
             let of_leases = self.leases.handle_timeout(now.mono);
-            effects.extend(of_leases.into_iter().map(Effect::from));
+            effects.extend(self.of_leases(of_leases));
         }
         effects.extend(self.parts_due(view, now));
+        effects.extend(self.writers.handle_timeout(now));
         effects
     }
 
@@ -144,7 +169,8 @@ impl Votes {
         now: Now,
     ) -> Vec<Effect> {
         let mut effects = Vec::new();
-        if self.any_strict || !self.leases.is_idle() {
+        if self.any_strict || !self.leases.is_idle() || !self.writers.is_idle() {
+            effects.extend(self.writers.review(claims(), view, now));
             let of_claims = claims().filter_map(|claim| {
                 let lease = fences::lease_of(&view.desired, &claim.slot)?;
                 (lease == claim.slot || !claim.phase.has_ended()).then_some((lease, &claim.slot))
@@ -165,10 +191,12 @@ impl Votes {
                 let policy = &view.desired.services.get(&lease.service)?.spec.policy;
                 Some((lease.clone(), voters::counted(policy, &view.desired)))
             });
-            let wanted: BTreeMap<SlotId, Vec<NodeId>> = wanted.collect();
+            let ballots = self.writers.ballots().iter();
+            let of_writers = ballots.map(|(slot, ballot)| (slot.clone(), ballot.voters.clone()));
+            let wanted: BTreeMap<SlotId, Vec<NodeId>> = wanted.chain(of_writers).collect();
             let slots: Vec<SlotId> = wanted.keys().cloned().collect();
             let of_leases = self.leases.want(wanted, now.mono);
-            effects.extend(of_leases.into_iter().map(Effect::from));
+            effects.extend(self.of_leases(of_leases));
             for slot in slots {
                 self.leases
                     .set_data(&slot, known_data(&slot, self.me, view));
@@ -181,13 +209,23 @@ impl Votes {
         effects
     }
 
+    /// Returns whether the acknowledgement of this node's report has changed.
+    pub(super) fn acknowledge<'c>(
+        &mut self,
+        claims: impl Iterator<Item = &'c Claim>,
+        view: &ClusterView,
+        now: Now,
+    ) -> bool {
+        self.writers.acknowledge(claims, &self.leases, view, now)
+    }
+
     /// Lets the votes for halted data expire. A release would be wrong, since a replica that does not stop may write
     /// until its deadline. Returns the slots for which no votes are asked now.
     fn abandon_halted(&mut self, view: &ClusterView, now: Now) -> BTreeSet<SlotId> {
         self.abandoned.retain(|_, until| *until > now.mono);
         let halted = self.users.keys().filter(|slot| {
             let service = view.desired.services.get(&slot.service);
-            service.is_some_and(|one| writers::halted(slot, &one.spec, view).is_some())
+            service.is_some_and(|one| halted(slot, &one.spec, view).is_some())
         });
         let mut resting = BTreeSet::from_iter(halted.cloned());
         for slot in resting.iter().filter(|slot| self.leases.abandon(slot)) {
@@ -240,14 +278,21 @@ impl Votes {
         let wanted = claims.filter_map(|claim| {
             let service = view.desired.services.get(&claim.slot.service)?;
             let over = matches!(claim.phase, Phase::Completed | Phase::Failed);
-            (service.is_once() && !over).then(|| {
-                let wanted = Wanted {
-                    deployed: service.jobs.deployed,
-                    voters: service.spec.policy.voters.clone(),
-                    begun: claim.phase != Phase::Claimed,
-                };
-                (claim.slot.clone(), wanted)
-            })
+            if over || !service.is_once() && !service.begins_once() {
+                return None;
+            }
+            let mut wanted = Wanted {
+                deployed: service.jobs.deployed,
+                voters: service.spec.policy.voters.clone(),
+                electorate: None,
+                begun: claim.may_have_run(),
+            };
+            if service.begins_once() && !wanted.begun {
+                let jury = Jury::of(view, &claim.slot.service, service)?;
+                wanted.voters = jury.voters;
+                wanted.electorate = Some(jury.stamp);
+            }
+            Some((claim.slot.clone(), wanted))
         });
         self.parts.want(wanted.collect(), now.mono);
     }
@@ -275,11 +320,16 @@ impl Votes {
         now: Now,
     ) -> Vec<parts::Effect> {
         let open = match &message {
-            parts::Message::Ask { part, .. } => is_open(part, view),
+            parts::Message::Ask {
+                part, electorate, ..
+            } => is_open(part, *electorate, view),
             parts::Message::Given { .. }
             | parts::Message::Taken { .. }
             | parts::Message::TakeBack { .. } => false,
         };
+        if open {
+            self.parts.distrust_after((now.wall + MAX_AHEAD_MS) / 1_000);
+        }
         self.parts.handle(from, message, open, now.mono)
     }
 
@@ -297,6 +347,7 @@ impl Votes {
                 parts::Effect::Send { to, message } if to == self.me => {
                     effects.extend(self.handle_part(to, message, view, now));
                 }
+                parts::Effect::Send { to, .. } if to == voters::VACANT => {}
                 parts::Effect::Send { to, message } => {
                     let message = Message::Part(message);
                     others.push(Effect::Send { to, message });
@@ -312,6 +363,17 @@ impl Votes {
 fn known_data(slot: &SlotId, node: NodeId, view: &ClusterView) -> KnownData {
     let service = view.desired.services.get(&slot.service);
     service.map_or_else(KnownData::default, |service| {
+        if let Some(ballot) = Ballot::of(view, &slot.service, service) {
+            let own = view.cluster.claims_of(&slot.service, slot.slot);
+            let mut own = own.filter(|(holder, _)| *holder == view.me());
+            // With two hosts, a replica that has run here goes on without votes.
+            let has_run = own.any(|(_, claim)| claim.may_have_run() && !claim.phase.has_ended());
+            return KnownData {
+                outdated: node != view.me() && ballot.owners.contains(&view.me()) && has_run,
+                noted: None,
+                voters: Some(ballot.stamp),
+            };
+        }
         let (_, spec) = service.target(slot.slot);
         let policy = &service.spec.policy;
         KnownData {
@@ -324,7 +386,7 @@ fn known_data(slot: &SlotId, node: NodeId, view: &ClusterView) -> KnownData {
 }
 
 /// Whether a part is outstanding as far as this node knows, and this node is one of its voters.
-fn is_open(part: &Part, view: &ClusterView) -> bool {
+fn is_open(part: &Part, stamp: Option<u64>, view: &ClusterView) -> bool {
     let Some(service) = view.desired.services.get(&part.slot.service) else {
         return false;
     };
@@ -333,9 +395,12 @@ fn is_open(part: &Part, view: &ClusterView) -> bool {
     };
     let run = service.jobs.run.as_ref();
     let to_do = run.is_some_and(|run| run.result.is_none() && !run.done.contains(&index));
-    service.is_once()
-        && to_do
-        && index < service.replicas
-        && service.jobs.deployed == part.deployed
-        && service.spec.policy.voters.contains(&view.me())
+    let is_voter = match electorate::of(view).zip(service.instant()) {
+        Some((known, instant)) if service.begins_once() => {
+            let jury = Jury::at(view, known, instant);
+            stamp == Some(jury.stamp) && jury.voters.contains(&view.me())
+        }
+        _ => service.is_once() && service.spec.policy.voters.contains(&view.me()),
+    };
+    is_voter && to_do && index < service.replicas && service.jobs.deployed == part.deployed
 }

@@ -19,7 +19,7 @@ use super::replica::LocalReplica;
 use super::{Reconciler, Shared};
 use crate::cluster::ClusterView;
 use crate::cluster::volumes::continuity;
-use crate::cluster::volumes::copied::{copied_sets, setting};
+use crate::cluster::volumes::copied::{asked_setting, copied_sets};
 use crate::commitments::lease::VOTE_MS;
 use crate::io::{Effect, Event, Outbox};
 use crate::placement::resolve_runtime;
@@ -250,7 +250,8 @@ fn newest_ahead<'a>(
 }
 
 fn is_automatic(view: &ClusterView, volume: &VolumeId) -> bool {
-    setting(&view.desired, volume).is_some_and(|(_, standby)| standby.is_automatic())
+    let asked = asked_setting(&view.cluster, &view.desired, volume);
+    asked.is_some_and(|(_, standby)| standby.is_automatic())
 }
 
 /// This node's active volumes, grouped into those that fail over together. Any other volume stands alone.

@@ -31,6 +31,7 @@ impl Before for Cluster {
             succeeds: None,
             lineage: None,
             impediment: None,
+            is_written: false,
         };
         ["data", "older"].map(held).into()
     }

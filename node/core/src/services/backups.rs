@@ -12,9 +12,13 @@ use dunlin_state::timetable::Timetable;
 use thiserror::Error;
 
 use super::places::needed_volumes;
+use crate::cluster::Cluster;
+use crate::cluster::volumes::defaults;
+
+pub mod automatic;
 
 /// The age at which new data gets its first backup by the cluster's policy, so that its first day is safe too.
-const FIRST_BACKUP_MS: u64 = 600_000;
+pub(crate) const FIRST_BACKUP_MS: u64 = 600_000;
 
 /// The label of a target's secret that says when it was added, in milliseconds since the Unix epoch.
 pub const ADDED_LABEL: &str = "added";
@@ -50,12 +54,13 @@ pub(crate) fn is_left_behind(desired: &Desired, backup: &BackupMark) -> bool {
     })
 }
 
-/// The target of schedules that name none. It is the oldest, so that adding a target changes no schedule. `None` if there
+/// The target of schedules that name none. It is the oldest that a user has added, so that adding a target changes no schedule. `None` if there
 /// is none, or if several do not say when they were added.
 pub fn first_target(desired: &Desired) -> Option<&str> {
-    let mut targets = Vec::from_iter(
-        targets(desired).map(|(key, item)| (time_in(item, ADDED_LABEL), key.name())),
-    );
+    let of_users = targets(desired).filter(|(_, item)| automatic::host_of(item).is_none());
+    let mut targets: Vec<_> = of_users
+        .map(|(key, item)| (time_in(item, ADDED_LABEL), key.name()))
+        .collect();
     targets.sort_unstable();
     match targets[..] {
         [] | [(None, _), (None, _), ..] => None,
@@ -72,21 +77,67 @@ pub struct DueBackup {
     pub at: u64,
 }
 
-/// A volume's backup policy, taken from the first service that uses the volume and sets one.
-pub(crate) fn policy_of<'a>(desired: &'a Desired, volume: &VolumeId) -> Option<&'a BackupPolicy> {
-    among(&with_policies(desired), volume).or_else(|| default_of(desired, volume))
+/// A volume's backup policy: the one that a user has asked for, or else the default.
+pub(crate) fn policy_of(
+    cluster: &Cluster,
+    desired: &Desired,
+    volume: &VolumeId,
+) -> Option<BackupPolicy> {
+    let asked = asked_policy(cluster, desired, volume).cloned();
+    asked.or_else(|| by_default(cluster, desired, volume))
 }
 
-/// The cluster's policy. Caches, anonymous volumes and those of global services are left out.
-fn default_of<'a>(desired: &'a Desired, volume: &VolumeId) -> Option<&'a BackupPolicy> {
+/// The policy of the first service that uses the volume and sets one, or else that of the cluster.
+pub(crate) fn asked_policy<'a>(
+    cluster: &Cluster,
+    desired: &'a Desired,
+    volume: &VolumeId,
+) -> Option<&'a BackupPolicy> {
+    among(&with_policies(desired), volume).or_else(|| of_cluster(cluster, desired, volume))
+}
+
+/// The cluster's policy. Scratch space and the volumes of global services are left out.
+fn of_cluster<'a>(
+    cluster: &Cluster,
+    desired: &'a Desired,
+    volume: &VolumeId,
+) -> Option<&'a BackupPolicy> {
     let (policy, _) = desired.trust.settings.backups()?;
     let mut users = desired
         .services
         .iter()
         .filter(|(key, service)| volume.is_used_by(key, &service.spec.volumes));
-    users
-        .any(|(key, service)| needed_volumes(key, service).any(|needed| needed == *volume))
-        .then_some(policy)
+    let (_, user) = users.find(|(key, service)| {
+        needed_volumes(cluster, key, service).any(|needed| needed == *volume)
+    })?;
+    let mut folders = user.spec.host_volumes();
+    let is_unseen = folders.any(|whole| whole.is_unseen && whole.name == volume.name());
+    (!is_unseen || defaults::covering(cluster, desired, volume).is_some()).then_some(policy)
+}
+
+/// The policy of a protected volume for which no user has set one; `None` while it has no target.
+pub(crate) fn by_default(
+    cluster: &Cluster,
+    desired: &Desired,
+    volume: &VolumeId,
+) -> Option<BackupPolicy> {
+    let target = automatic::target_for(cluster, desired, volume)?;
+    (!desired.trust.settings.refuses_backups()).then(|| BackupPolicy {
+        to: Some(target.to_owned()),
+        ..BackupPolicy::nightly()
+    })
+}
+
+/// Whether the cluster's schedule or the default one saves a needed volume, or will once its first backup is due.
+pub(crate) fn is_scheduled(cluster: &Cluster, desired: &Desired, volume: &VolumeId) -> bool {
+    let settings = &desired.trust.settings;
+    let is_folder = volume.kind().is_host_volume();
+    if settings.backups().is_some() {
+        return !is_folder || of_cluster(cluster, desired, volume).is_some();
+    }
+    !settings.refuses_backups()
+        && (automatic::target_for(cluster, desired, volume).is_some()
+            || automatic::new_host_for(cluster, desired, volume).is_some())
 }
 
 /// The services that have backup policies, which are usually few.
@@ -159,18 +210,18 @@ pub fn commands_in<'a>(
 pub(crate) fn due<'a>(
     held: impl Iterator<Item = &'a HeldVolume>,
     copies: impl Fn(&VolumeId) -> Vec<&'a HeldVolume>,
+    cluster: &Cluster,
     desired: &Desired,
     now: u64,
 ) -> Vec<DueBackup> {
     let services = with_policies(desired);
-    if services.is_empty() && desired.trust.settings.backups().is_none() {
-        return Vec::new();
-    }
     // A time from a clock that was ahead would hold up the schedule. A host that boots in 1970 cannot judge that.
     let is_past = |at: &u64| *at <= now.saturating_add(MAX_AHEAD_MS) || desired.trust.predates(now);
     let due = held.filter(|held| held.used).filter_map(|held| {
         let own = among(&services, &held.volume);
-        let policy = own.or_else(|| default_of(desired, &held.volume))?;
+        let asked = own.or_else(|| of_cluster(cluster, desired, &held.volume));
+        let policy = asked.cloned();
+        let policy = policy.or_else(|| by_default(cluster, desired, &held.volume))?;
         let at = Timetable::of(&policy.schedule).ok()?.last_until(now)?;
         let mut all = copies(&held.volume);
         all.push(held);
@@ -186,10 +237,13 @@ pub(crate) fn due<'a>(
             .iter()
             .filter_map(|copy| copy.backup.as_ref())
             .max_by_key(|backup| backup.at);
-        let is_lost = newest.is_some_and(|backup| is_left_behind(desired, backup));
+        let is_lost = newest.is_some_and(|backup| {
+            is_left_behind(desired, backup)
+                || asked.is_none() && automatic::is_outdated(desired, backup, &policy)
+        });
         (is_lost || at > done.max().or(begun).unwrap_or(0)).then(|| DueBackup {
             volume: held.volume.clone(),
-            policy: policy.clone(),
+            policy,
             at,
         })
     });
@@ -202,6 +256,7 @@ pub fn is_of_global(desired: &Desired, volume: &VolumeId) -> bool {
         service.spec.mode == Mode::Global && volume.is_used_by(key, &service.spec.volumes)
     })
 }
+
 #[cfg(test)]
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
@@ -216,6 +271,10 @@ mod tests {
     const DAY: u64 = 24 * HOUR;
     /// 2025-01-01 00:00 UTC.
     const START: u64 = 1_735_689_600_000;
+
+    fn cluster() -> Cluster {
+        Cluster::new(dunlin_state::model::NodeId::from_bytes([1; 32]))
+    }
 
     fn desired() -> Desired {
         let policy = BackupPolicy {
@@ -258,6 +317,7 @@ mod tests {
             succeeds: None,
             lineage: None,
             impediment: None,
+            is_written: false,
         }
     }
 
@@ -272,13 +332,23 @@ mod tests {
             ("blog/shop_data", false),
         ] {
             let volume = volume.parse().unwrap();
-            assert_eq!(policy_of(&desired, &volume).is_some(), follows, "{volume}");
+            assert_eq!(
+                policy_of(&cluster(), &desired, &volume).is_some(),
+                follows,
+                "{volume}"
+            );
         }
         let unused = HeldVolume {
             used: false,
             ..held("shop/shop_data")
         };
-        let due = due([&unused].into_iter(), |_| Vec::new(), &desired, START + DAY);
+        let due = due(
+            [&unused].into_iter(),
+            |_| Vec::new(),
+            &cluster(),
+            &desired,
+            START + DAY,
+        );
         assert!(due.is_empty());
     }
 
@@ -301,7 +371,14 @@ mod tests {
             ..held("shop/shop_data")
         };
         let is_due = |held: &HeldVolume| {
-            !due([held].into_iter(), |_| Vec::new(), &desired, START + DAY).is_empty()
+            !due(
+                [held].into_iter(),
+                |_| Vec::new(),
+                &cluster(),
+                &desired,
+                START + DAY,
+            )
+            .is_empty()
         };
         assert_eq!(
             [saved(later), made, saved(START + 3 * HOUR)]
@@ -330,7 +407,10 @@ mod tests {
     fn a_policy_for_a_volume_that_is_not_mounted_is_ignored() {
         let mut desired = desired();
         add_commands(&mut desired, "blog/web", "default/data");
-        assert_eq!(policy_of(&desired, &"default/data".parse().unwrap()), None);
+        assert_eq!(
+            policy_of(&cluster(), &desired, &"default/data".parse().unwrap()),
+            None
+        );
     }
 
     #[test]
@@ -393,7 +473,13 @@ mod tests {
                 continue;
             }
             let said = |_: &VolumeId| -> Vec<_> { copies.values().collect() };
-            for due in due([&copies[&home]].into_iter(), said, &desired, now) {
+            for due in due(
+                [&copies[&home]].into_iter(),
+                said,
+                &cluster(),
+                &desired,
+                now,
+            ) {
                 assert!(made.insert(due.at), "made twice");
                 late += u32::from(now - due.at > HOUR);
                 let mark = BackupMark {

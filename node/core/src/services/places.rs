@@ -6,17 +6,21 @@ use dunlin_state::model::{
     VolumeId, VolumeMount,
 };
 
-use crate::cluster::volumes::Atlas;
+use crate::cluster::Cluster;
+use crate::cluster::volumes::defaults::{self, Unfit};
+use crate::cluster::volumes::{self, Atlas};
+use crate::placement::{NodeView, matches_constraints, resolve_runtime};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Place<'a> {
-    /// A volume without which the replica does not start: a named one, or a folder or file of a host.
+    /// A volume without which the replica does not start: a named one, a folder or file of a host, or an anonymous one
+    /// with data.
     Named(VolumeId),
     /// A named volume with `allow_empty`.
     Cache,
     /// A named volume of a global service. Each node has its own data in it.
     PerNode(VolumeId),
-    /// A volume without a name, from the specification or the image.
+    /// An anonymous volume with data that is not copied or saved, since its service is from before the defaults.
     Anonymous(VolumeId),
     /// A volume that only its driver can read.
     Driver(&'a VolumeMount),
@@ -80,63 +84,108 @@ fn keeps_data(service: &Service) -> bool {
     !service.is_template() && !service.spec.policy.is_preview && service.jobs.run.is_none()
 }
 
-/// The named volumes without which the replicas of a service do not start.
+/// The anonymous volumes of a service's replicas that hold data.
+pub(crate) fn anonymous_data<'a>(
+    cluster: &'a Cluster,
+    key: &'a ServiceKey,
+    service: &'a Service,
+) -> impl Iterator<Item = &'a VolumeId> {
+    let atlas = cluster.atlas();
+    atlas.unnamed_of_service(key).filter(move |volume| {
+        keeps_data(service)
+            && volume
+                .replica()
+                .is_some_and(|(_, slot)| slot < service.replicas.max(1))
+            && atlas.home(volume).is_some_and(|(_, held)| held.is_written)
+            && service.spec.keeps_anonymous(volume)
+    })
+}
+
+/// The volumes that the replicas of a service [need](volumes::needed).
 pub(crate) fn needed_volumes<'a>(
+    cluster: &'a Cluster,
     key: &'a ServiceKey,
     service: &'a Service,
 ) -> impl Iterator<Item = VolumeId> + 'a {
-    mounted(key, service).filter_map(|(place, _)| match place {
+    let named = mounted(key, service).filter_map(|(place, _)| match place {
         Place::Named(volume) => Some(volume),
         _ => None,
-    })
+    });
+    let anonymous = anonymous_data(cluster, key, service);
+    named.chain(
+        anonymous
+            .filter(|_| service.spec.policy.protects.is_some())
+            .cloned(),
+    )
+}
+
+/// A place of a service, and how it is protected.
+#[derive(Debug)]
+pub(crate) struct Stock<'a> {
+    pub(crate) place: Place<'a>,
+    pub(crate) protection: Protection,
+    /// Whether its loss would cost what a service has written, and no peer of a quorum has that too.
+    pub(crate) is_unique: bool,
 }
 
 /// All places of a service, with the anonymous volumes that nodes have reported.
 pub(crate) fn inventory<'a>(
+    cluster: &'a Cluster,
     desired: &'a Desired,
-    atlas: &'a Atlas,
     (key, service): (&'a ServiceKey, &'a Service),
-) -> impl Iterator<Item = (Place<'a>, Protection)> {
-    let (spec, paths) = (&*service.spec, &service.spec.policy.disposable);
-    let of_mounts = mounted(key, service).map(move |(place, mount)| {
-        let is_scheduled = spec.policy.backups.contains_key(&mount.source);
-        (place, is_scheduled, spec.policy.is_disposable(mount))
-    });
-    // A job's anonymous volumes end with its containers, and Kubernetes promises no more for those of an image.
-    let lasts = keeps_data(service) && spec.job.is_none() && !spec.is_of_kubernetes();
-    let is_in_use = move |volume: &&VolumeId| {
-        lasts
-            && !volume.is_displaced_by(&spec.volumes)
-            && volume
-                .replica()
-                .is_some_and(|(_, slot)| slot < service.replicas.max(1))
+) -> impl Iterator<Item = Stock<'a>> {
+    let policy = &service.spec.policy;
+    let stock = move |place: Place<'a>, mount: Option<&VolumeMount>| {
+        let is_scheduled = mount.is_some_and(|mount| policy.backups.contains_key(&mount.source));
+        let is_disposable = mount.is_some_and(|mount| policy.is_disposable(mount));
+        let is_saved = match &place {
+            Place::Named(volume) if super::backups::is_scheduled(cluster, desired, volume) => true,
+            Place::Named(volume) | Place::PerNode(volume) | Place::Anonymous(volume) => {
+                is_scheduled || has_backup(desired, cluster.atlas(), volume)
+            }
+            Place::Cache => is_scheduled,
+            Place::Driver(_) | Place::Host(_) | Place::Shared(_) => false,
+        };
+        let protection = match place {
+            _ if is_saved => Protection::Saved,
+            Place::Cache => Protection::Disposable,
+            _ if is_disposable => Protection::Disposable,
+            _ => Protection::Open,
+        };
+        let is_read = mount.is_some_and(|mount| mount.read_only);
+        Stock {
+            place,
+            protection,
+            is_unique: !is_disposable && !is_read && policy.quorum.is_none(),
+        }
     };
-    let anonymous = atlas
-        .unnamed_of_service(key)
-        .filter(is_in_use)
-        .map(move |volume| {
-            let is_disposable = paths.iter().any(|path| volume.is_anonymous_within(path));
-            (Place::Anonymous(volume.clone()), false, is_disposable)
-        });
-    of_mounts
-        .chain(anonymous)
-        .map(move |(place, is_scheduled, is_disposable)| {
-            let is_saved = match &place {
-                Place::Named(_) if desired.trust.settings.backups().is_some() => true,
-                Place::Named(volume) | Place::PerNode(volume) | Place::Anonymous(volume) => {
-                    is_scheduled || has_backup(desired, atlas, volume)
-                }
-                Place::Cache => is_scheduled,
-                Place::Driver(_) | Place::Host(_) | Place::Shared(_) => false,
-            };
-            let protection = match place {
-                _ if is_saved => Protection::Saved,
-                Place::Cache => Protection::Disposable,
-                _ if is_disposable => Protection::Disposable,
-                _ => Protection::Open,
-            };
-            (place, protection)
-        })
+    let of_mounts = mounted(key, service).map(move |(place, mount)| stock(place, Some(mount)));
+    let anonymous = anonymous_data(cluster, key, service).map(move |volume| {
+        if volumes::is_dispensable(cluster, desired, volume) {
+            stock(Place::Anonymous(volume.clone()), None)
+        } else {
+            stock(Place::Named(volume.clone()), None)
+        }
+    });
+    of_mounts.chain(anonymous)
+}
+
+/// Checks that `node` may take `bytes` more of a service's data on `holder`, although no key has asked for that.
+pub(crate) fn check_default_host(
+    cluster: &Cluster,
+    desired: &Desired,
+    key: &ServiceKey,
+    [holder, node]: [NodeId; 2],
+    bytes: u64,
+) -> Result<(), Unfit> {
+    defaults::check_host(cluster, desired, [holder, node], bytes)?;
+    let report = &cluster.register(node).ok_or(Unfit::Away)?.report;
+    let view = NodeView::conditions(node, report, cluster.health(node), desired);
+    let can_run = desired.services.get(key).is_some_and(|service| {
+        matches_constraints(&service.spec, key, &view)
+            && resolve_runtime(&service.spec, &report.runtimes).is_ok()
+    });
+    can_run.then_some(()).ok_or(Unfit::CannotRun)
 }
 
 fn has_backup(desired: &Desired, atlas: &Atlas, volume: &VolumeId) -> bool {

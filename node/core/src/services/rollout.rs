@@ -103,7 +103,7 @@ impl<'a> Rollout<'a> {
         let possible = wanted > 0
             && service.spec.mode == Mode::Replicated
             && service.starts_first()
-            && !service.spec.policy.is_strict()
+            && !service.is_exclusive()
             && service.jobs.run.is_none()
             && service.rollout.canary.is_none();
         possible.then_some(Slot::Replica(wanted))

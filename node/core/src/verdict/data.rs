@@ -5,15 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use dunlin_state::model::{
-    Cause, CopyKind, Mode, NodeId, VolumeId, VolumeKind, VolumeMount, is_system_path,
+    Cause, CopyKind, NodeId, VolumeId, VolumeKind, VolumeMount, is_system_path,
 };
 
 use super::risks::risk_in;
-use super::{Fault, LATER_MS, rule};
+use super::{Fault, LATER_MS, exposure, rule};
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::volumes::{age, copies, names};
-use crate::services::places::{Place, Protection, inventory};
+use crate::services::backups::by_default;
+use crate::services::places::{Place, Protection, Stock, inventory};
 
 /// Milliseconds for which a failover is reported.
 const FAILOVER_MS: u64 = 3_600_000;
@@ -25,24 +26,29 @@ struct Unsaved {
     fixes: BTreeSet<&'static str>,
 }
 
-pub(super) fn risks(view: &ClusterView) -> Vec<Fault> {
-    let (desired, atlas) = (&view.desired, view.cluster.atlas());
+pub(super) fn risks(view: &ClusterView, wall: u64) -> Vec<Fault> {
+    let atlas = view.cluster.atlas();
     let has_data = |volume: &VolumeId| atlas.home(volume).is_some_and(|(_, held)| held.used);
     // Whether each volume is open. Of the services that share one, any may have its schedule.
     let mut named: BTreeMap<VolumeId, bool> = BTreeMap::new();
+    let mut unique = BTreeMap::new();
     let mut anonymous = BTreeSet::new();
     let mut unsaved: BTreeMap<&str, Unsaved> = BTreeMap::new();
-    for (key, service) in desired
-        .services
-        .iter()
-        .filter(|(_, one)| view.is_concerned(one))
-    {
-        for (place, protection) in inventory(desired, atlas, (key, service)) {
-            if let Place::Anonymous(volume) = &place
-                && protection != Protection::Disposable
-                && service.spec.mode == Mode::Replicated
+    let services = view.desired.services.iter();
+    for (key, service) in services.filter(|(_, one)| view.is_concerned(one)) {
+        // An empty volume may have taken the place of one that was written to at the last moment.
+        anonymous.extend(atlas.unnamed_of_service(key).filter(|volume| {
+            let mut copies = atlas.said_of(volume);
+            copies.any(|held| held.is_written) && service.spec.keeps_anonymous(volume)
+        }));
+        for stock in inventory(&view.cluster, &view.desired, (key, service)) {
+            let Stock {
+                place, protection, ..
+            } = stock;
+            if let Place::Named(volume) | Place::Anonymous(volume) = &place
+                && stock.is_unique
             {
-                anonymous.insert(volume.clone());
+                unique.insert(volume.clone(), key);
             }
             let shown = |mount: &VolumeMount| {
                 format!("{} ({} in {})", mount.source, mount.target, key.name())
@@ -52,16 +58,12 @@ pub(super) fn risks(view: &ClusterView) -> Vec<Fault> {
                     *named.entry(volume).or_insert(true) &= protection == Protection::Open;
                     continue;
                 }
-                Place::Cache => continue,
+                Place::Cache | Place::Anonymous(_) => continue,
                 _ if protection != Protection::Open => continue,
-                Place::PerNode(volume) | Place::Anonymous(volume) if !has_data(&volume) => continue,
+                Place::PerNode(volume) if !has_data(&volume) => continue,
                 Place::PerNode(volume) => (
                     volume.to_string(),
                     "give the volume of a global service a 'backup' key",
-                ),
-                Place::Anonymous(volume) => (
-                    volume.to_string(),
-                    "mount a named volume in place of an anonymous one",
                 ),
                 Place::Host(mount) if is_system_path(mount.source.as_ref()) => (
                     shown(mount),
@@ -81,25 +83,29 @@ pub(super) fn risks(view: &ClusterView) -> Vec<Fault> {
         }
     }
     named.retain(|volume, _| has_data(volume));
-    let open = named.iter().filter(|(_, is_open)| **is_open);
+    unique.retain(|volume, _| exposure::has_one_copy(view, volume, wall));
+    let open = named.iter().filter(|(volume, is_open)| {
+        !unique.contains_key(volume) && (**is_open || exposure::is_backup_late(view, volume, wall))
+    });
     let mut all = no_backup(view, open.map(|(volume, _)| volume));
+    all.extend(exposure::one_copy(view, &unique));
     all.extend(
         unsaved
             .into_iter()
             .map(|(namespace, found)| found.risk(namespace)),
     );
-    all.extend(left_behind(view, named.keys().chain(&anonymous)));
+    all.extend(left_behind(view, named.keys().chain(anonymous)));
     all
 }
 
-fn shown(view: &ClusterView, volumes: &BTreeSet<&VolumeId>) -> BTreeSet<String> {
+pub(super) fn shown(view: &ClusterView, volumes: &BTreeSet<&VolumeId>) -> BTreeSet<String> {
     volumes
         .iter()
         .map(|volume| names::shown(&view.desired, view.cluster.atlas(), volume))
         .collect()
 }
 
-fn listed(all: &BTreeSet<impl Display>) -> String {
+pub(super) fn listed(all: &BTreeSet<impl Display>) -> String {
     let first = Vec::from_iter(all.iter().take(3).map(ToString::to_string)).join(", ");
     match all.len().saturating_sub(3) {
         0 => first,
@@ -117,7 +123,16 @@ fn no_backup<'a>(view: &ClusterView, volumes: impl Iterator<Item = &'a VolumeId>
     }
     let next = "`dunlin setup` saves all volumes every night; so does `dunlin backup schedule nightly` once there is a target";
     let each = grouped.iter().map(|(namespace, volumes)| {
-        let title = format!("there is no backup of {}", listed(&shown(view, volumes)));
+        let is_late = volumes
+            .iter()
+            .all(|volume| by_default(&view.cluster, &view.desired, volume).is_some());
+        let names = listed(&shown(view, volumes));
+        let (title, next) = if is_late {
+            let title = format!("the last nightly backup of {names} is missing");
+            (title, "`dunlin events` says why")
+        } else {
+            (format!("there is no backup of {names}"), next)
+        };
         risk_in(
             namespace,
             (rule::NO_BACKUP, namespace),
@@ -150,8 +165,8 @@ fn left_behind<'a>(view: &ClusterView, volumes: impl Iterator<Item = &'a VolumeI
         let Some((home, held)) = atlas.home(volume) else {
             continue;
         };
-        // An anonymous volume gets a lineage only with data from another copy.
-        let began_empty = volume.kind() == VolumeKind::Anonymous && held.lineage.is_none();
+        let began_empty = volume.kind() == VolumeKind::Anonymous
+            && (held.lineage.as_ref()).is_none_or(|line| line.cause == Cause::Create);
         // The atlas remembers the copies of former members, which no command reaches.
         let counts = |node: &NodeId| {
             let health = view.cluster.health(*node);

@@ -8,7 +8,7 @@ use dunlin_state::model::{Failover, Mode, NodeId, ProjectKey, ServiceKey, Standb
 use super::risks::risk_in;
 use super::{Fault, rule};
 use crate::cluster::ClusterView;
-use crate::cluster::volumes::{copies, fences, setting};
+use crate::cluster::volumes::{copied, copies, fences, setting};
 use crate::placement::{NodeView, Reason, Verdict, judge};
 use crate::services::places::needed_volumes;
 
@@ -54,7 +54,8 @@ fn homes<'a>(
     view: &'a ClusterView,
     (key, service): Member<'a>,
 ) -> impl Iterator<Item = NodeId> + 'a {
-    needed_volumes(key, service).filter_map(|volume| Some(view.cluster.atlas().home(&volume)?.0))
+    needed_volumes(&view.cluster, key, service)
+        .filter_map(|volume| Some(view.cluster.atlas().home(&volume)?.0))
 }
 
 fn subject(project: &ProjectKey) -> String {
@@ -89,8 +90,12 @@ fn split(view: &ClusterView, project: &ProjectKey, members: &[Member<'_>]) -> Op
 /// The first service that would not start elsewhere after the loss of a host with data of its project.
 fn stranded(view: &ClusterView, project: &ProjectKey, members: &[Member<'_>]) -> Option<Fault> {
     let copied = members.iter().flat_map(|(key, service)| {
-        needed_volumes(key, service).filter(|volume| {
-            setting(volume, key, &service.spec).is_some_and(|one| fails_over(&one))
+        needed_volumes(&view.cluster, key, service).filter(|volume| {
+            let own = setting(volume, key, &service.spec);
+            own.map_or_else(
+                || copied::is_copied(&view.cluster, &view.desired, volume),
+                |one| fails_over(&one),
+            )
         })
     });
     let copied = BTreeSet::from_iter(copied);
@@ -142,7 +147,7 @@ impl Rehearsal<'_> {
                 .home(volume)
                 .is_some_and(|(home, _)| home == lost)
         };
-        let volumes = Vec::from_iter(needed_volumes(key, service).filter(is_lost));
+        let volumes = Vec::from_iter(needed_volumes(&view.cluster, key, service).filter(is_lost));
         // Such replicas keep copies of each other's data.
         if spec.policy.quorum.is_some()
             || service.replicas > 1 && volumes.iter().any(|one| one.replica().is_some())

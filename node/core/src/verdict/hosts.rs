@@ -7,14 +7,15 @@ use dunlin_state::desired::Service;
 use dunlin_state::model::previous_release::{UPGRADE_FIRST, is_too_old};
 use dunlin_state::model::{
     Availability, DiskFault, Failover, Finding, Level, MAX_PROBLEMS, NodeId, NodeReport, Phrase,
-    Problem, ServiceKey, Slot, VolumeKind, advice,
+    Problem, ServiceKey, Slot, advice,
 };
 use dunlin_state::windows::in_words;
 
 use super::{Fault, Faults, LATER_MS, add, rule, split};
 use crate::cluster::ClusterView;
 use crate::cluster::liveness::NodeHealth;
-use crate::cluster::volumes::copied::setting;
+use crate::cluster::volumes;
+use crate::cluster::volumes::copied::asked_setting;
 use crate::cluster::volumes::copies;
 use crate::placement::resolve_runtime;
 
@@ -223,8 +224,8 @@ fn has_lost_containers(view: &ClusterView, report: &NodeReport) -> bool {
         .chain(aside.map(|kept| &kept.volume));
     !report.runtimes.iter().any(|name| name == "docker")
         && volumes.any(|volume| {
-            let user =
-                setting(&view.desired, volume).and_then(|(key, _)| view.desired.services.get(&key));
+            let user = asked_setting(&view.cluster, &view.desired, volume)
+                .and_then(|(key, _)| view.desired.services.get(&key));
             user.is_some_and(|user| {
                 user.running && resolve_runtime(&user.spec, &report.runtimes).is_err()
             })
@@ -239,15 +240,17 @@ fn fate(view: &ClusterView, node: NodeId, report: &NodeReport) -> String {
         .iter()
         .filter(|claim| !claim.phase.has_ended())
     {
-        let service = view.desired.services.get(&claim.slot.service);
-        let mounts = service
-            .into_iter()
-            .flat_map(|service| &service.spec.volumes);
-        for (mount, volume) in mounts
-            .filter_map(|mount| Some((mount, mount.pinning(&claim.slot)?)))
-            .filter(|(_, volume)| volume.kind() != VolumeKind::Anonymous)
-        {
-            let standby = service.and_then(|service| service.spec.policy.standby.get(mount.name()));
+        let Some(service) = view.desired.services.get(&claim.slot.service) else {
+            continue;
+        };
+        let spec = &service.spec;
+        let named = spec
+            .volumes
+            .iter()
+            .filter_map(|mount| mount.pinning(&claim.slot));
+        let anonymous = volumes::written(&view.cluster, spec, &claim.slot).cloned();
+        for volume in named.chain(anonymous) {
+            let standby = volumes::setting(&volume, &claim.slot.service, spec);
             let fails_over = standby.is_some_and(|standby| standby.failover == Failover::Auto)
                 && !copies::standbys(&view.cluster, &volume).is_empty();
             let is_replaced = view

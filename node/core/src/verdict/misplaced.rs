@@ -22,7 +22,7 @@ pub(super) fn risks(view: &ClusterView) -> impl Iterator<Item = Fault> {
 
 fn risk(view: &ClusterView, key: &ServiceKey, service: &Service) -> Option<Fault> {
     let cluster = &view.cluster;
-    let (volume, home) = needed_volumes(key, service).find_map(|volume| {
+    let (volume, home) = needed_volumes(&view.cluster, key, service).find_map(|volume| {
         let (home, _) = cluster.atlas().home(&volume).filter(|(_, own)| own.used)?;
         let report = &cluster.register(home)?.report;
         let node = NodeView::of_report(home, report, cluster.health(home), &view.desired);

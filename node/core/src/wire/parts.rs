@@ -26,7 +26,13 @@ pub struct Try {
 #[serde(rename_all = "snake_case")]
 pub enum Message {
     /// Holder to voter: asks to start this part.
-    Ask { part: Part, by: Try },
+    Ask {
+        part: Part,
+        by: Try,
+        /// The stamp of the electorate that the holder follows, unless the job names its voters.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        electorate: Option<u64>,
+    },
     /// Voter to holder: granted permanently, and to no other attempt.
     Given { part: Part, by: Try },
     /// Voter to holder: another attempt has it.

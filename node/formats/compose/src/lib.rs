@@ -244,6 +244,7 @@ struct Scope<'a> {
     /// Whether the data of services may be on different nodes.
     apart: bool,
     backup_before_update: bool,
+    protects: Option<bool>,
     per: Option<Per>,
     standby: Option<dunlin_state::model::Standby>,
 }

@@ -143,6 +143,7 @@ struct Top<'n> {
     apart: bool,
     home: Option<PathBuf>,
     backup_before_update: bool,
+    protects: Option<bool>,
     per: Option<Per>,
     standby: Option<Standby>,
     services: Option<View<'n>>,
@@ -186,6 +187,7 @@ impl<'n> Top<'n> {
                         }
                         "home" => self.home = report.parsed(&field, home),
                         "per" => self.per = report.parsed(&field, per),
+                        "protect" => self.protects = report.flag(&field),
                         "standby" => self.standby = Some(standby(report, &field)),
                         "together" => self.apart = report.flag(&field) == Some(false),
                         _ => report.unhandled(&field),
@@ -262,12 +264,12 @@ impl<'n> Top<'n> {
             per: self.per,
             standby: self.standby,
             backup_before_update: self.backup_before_update,
+            protects: self.protects,
         };
         let (services, profiles) = match &self.services {
             Some(view) => services(report, &scope, &namespace, view),
             None => {
-                let text = "the file has no 'services'";
-                report.error(Position::default(), "", text);
+                report.error(Position::default(), "", "the file has no 'services'");
                 (Vec::new(), BTreeMap::new())
             }
         };
@@ -315,6 +317,7 @@ pub(super) fn extend<'s>(
     for policy in services.map(|service| &mut service.spec.policy) {
         policy.per = top.per.or(policy.per);
         policy.backup_before_update |= top.backup_before_update;
+        policy.protects = top.protects.or(policy.protects);
         policy.apart &= top.apart;
     }
 }

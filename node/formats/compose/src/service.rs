@@ -74,6 +74,7 @@ pub(super) fn service(
     reader.spec.policy.apart = scope.apart;
     reader.spec.policy.per = scope.per;
     reader.spec.policy.backup_before_update = scope.backup_before_update;
+    reader.spec.policy.protects = scope.protects;
     for (name, field) in report.section(view, &SERVICE) {
         reader.key(report, (scope, names), key, name, &field);
     }

@@ -32,21 +32,21 @@ pub fn coverage(
         .volumes
         .iter()
         .filter(|one| is_meant(one.volume.namespace()));
-    let (covered, others): (Vec<_>, Vec<_>) =
-        volumes.partition(|one| one.volume.kind().is_covered_by(operation));
+    let (covered, others): (Vec<_>, Vec<_>) = volumes.partition(|one| is_covered(one, operation));
     let (held, mut found) = (covered.iter().map(|one| &one.volume), Coverage::default());
     match operation {
         DataOperation::Backup => {
             found.volumes = in_use_or_all(held, &covered);
             leave_out_absent_sites(&mut found, &covered, query);
             services.for_each(|known| note_unsaved(&mut found, known));
-            found
-                .notes
-                .extend(others.iter().filter_map(|one| left_out(one, "saved")));
         }
         DataOperation::Restore | DataOperation::Verify => {
             let own = saved.iter().filter(|volume| {
-                is_meant(volume.namespace()) && volume.kind().is_covered_by(operation)
+                // Scratch space is saved only by its own name.
+                let is_scratch = others.iter().any(|one| one.volume == **volume);
+                is_meant(volume.namespace())
+                    && (volume.kind().is_covered_by(operation)
+                        || volume.kind() == VolumeKind::Anonymous && !is_scratch)
             });
             found.volumes = in_use_or_all(own, &covered);
         }
@@ -73,6 +73,12 @@ pub fn coverage(
         }
     }
     found
+}
+
+/// An anonymous volume with data goes with its project, like a named one.
+fn is_covered(one: &Volume, operation: DataOperation) -> bool {
+    let is_prune = matches!(operation, DataOperation::Prune | DataOperation::PruneAll);
+    one.volume.kind().is_covered_by(operation) || one.is_written && !is_prune
 }
 
 /// A project that is down uses none of its volumes.
@@ -148,11 +154,6 @@ fn note_unsaved(found: &mut Coverage, known: &KnownService) {
             MountKind::Named | MountKind::Anonymous | MountKind::HostVolume | MountKind::HostPath | MountKind::Shared | MountKind::EveryHost => {}
         }
     }
-}
-
-/// A note on an anonymous volume that is not `done` ("saved", "moved") with its project.
-pub fn left_out(one: &Volume, done: &str) -> Option<String> {
-    (one.volume.kind() == VolumeKind::Anonymous && !one.used_by.is_empty()).then(|| format!("note: the anonymous volume {} is not {done} by the project's name; name it in the Compose file", one.volume))
 }
 
 #[cfg(test)]

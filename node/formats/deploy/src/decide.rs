@@ -267,7 +267,10 @@ fn request(
             service.spec.policy.project = Some(String::new());
         }
         keep_order(service, snapshot);
-        // The daemon keeps them anyway; a plan must not show them as a change.
+        // The daemon keeps these anyway; a plan must not show them as a change.
+        if let Some(known) = snapshot.service(&service.service) {
+            service.spec.inherit(&known.spec);
+        }
         if let Some(known) = snapshot.service(&service.service)
             && service.spec.policy.chooses_voters
             && known.spec.policy.chooses_voters

@@ -11,7 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use dunlin_api::{ImageContent, ImageLook, ImageQuestion, KnownService, Snapshot};
 use dunlin_compose::units::duration_ms;
 use dunlin_compose::{Project, ProjectService};
-use dunlin_state::model::{ImageRef, PullPolicy, RuntimeKind, ServiceKey, TagRange, pin};
+use dunlin_state::model::{
+    ImageRef, PullPolicy, RuntimeKind, ServiceKey, ServiceSpec, TagRange, VolumeMount, pin,
+};
 
 use crate::binds::holds;
 use crate::{Built, Facts, Pull, Refusal, migration};
@@ -145,6 +147,7 @@ pub(crate) fn settle(
     for service in &mut project.services {
         if let Some(content) = lookups.contents.get(&service.key) {
             pin(&mut service.spec, &content.digest, &content.answer.archs);
+            note_volumes(&mut service.spec, &content.answer.volumes);
         }
         let is_plain = stays_plain(service, when, snapshot);
         keep_tag(service, facts, snapshot);
@@ -154,6 +157,17 @@ pub(crate) fn settle(
         suit(service, snapshot, notes);
     }
     Ok(Vec::new())
+}
+
+/// Lets a service that will write to a volume of its image start beside the other data of its project.
+fn note_volumes(spec: &mut ServiceSpec, paths: &[String]) {
+    let is_open = |path: &String| {
+        let own = VolumeMount::anonymous(path);
+        let mut mounts = spec.volumes.iter();
+        !spec.policy.is_disposable(&own)
+            && !mounts.any(|mount| VolumeMount::anonymous(&mount.target).source == own.source)
+    };
+    spec.policy.has_image_volumes = spec.may_keep_anonymous() && paths.iter().any(is_open);
 }
 
 fn look_up<'f>(
@@ -218,7 +232,7 @@ fn check_unbuilt(project: &Project, unknown: &[&ImageContent]) -> Result<(), Ref
 }
 
 /// Docker takes the id of an image in place of its name. No registry has such an image, so nodes lend it to each other.
-fn name_id(spec: &mut dunlin_state::model::ServiceSpec) {
+fn name_id(spec: &mut ServiceSpec) {
     let id = spec.image.trim_start_matches("sha256:").to_owned();
     if id.len() == 64 && id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         spec.image = format!("{id:.12}");

@@ -81,6 +81,8 @@ pub(crate) fn id(name: &str) -> NodeId {
 /// A volume with data on one node.
 pub(crate) fn volume(name: &str, on: &str) -> Volume {
     Volume {
+        is_written: false,
+        is_watched: false,
         name: None,
         basis: None,
         volume: name.parse().unwrap(),

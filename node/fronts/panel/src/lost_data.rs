@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dunlin_api::Verb;
 use dunlin_api::{Volume, VolumeCopy, VolumeStandby};
-use dunlin_model::{NodeId, ServiceKey, VolumeKind};
+use dunlin_model::{NodeId, ServiceKey};
 use maud::{Html, html};
 
 use crate::forms::hidden;
@@ -60,7 +60,7 @@ fn older(volume: &Volume) -> Option<(&VolumeCopy, u64)> {
 /// A promotion takes all volumes of a service, so each of them needs a standby copy.
 fn remedy<'a>(volume: &'a Volume, lost: &[&Volume]) -> Remedy<'a> {
     let together = lost.iter().filter(|other| {
-        other.volume.kind() != VolumeKind::Anonymous
+        !other.is_scratch()
             && other
                 .used_by
                 .iter()
@@ -98,15 +98,13 @@ impl<'a> LostData<'a> {
             }
         }
         let all = groups.into_iter().map(|((node, host, namespace), lost)| {
-            // A replica makes its anonymous volumes anew, and nothing waits for a lost node's part of a global service.
+            // A replica makes its scratch space anew, and nothing waits for a lost node's part of a global service.
             let each = lost
                 .iter()
                 .filter(|volume| volume.copies.iter().all(|copy| !copy.own))
                 .map(|volume| (*volume, remedy(volume, &lost)));
             let volumes = each
-                .filter(|(volume, remedy)| {
-                    volume.volume.kind() != VolumeKind::Anonymous || !matches!(remedy, Remedy::None)
-                })
+                .filter(|(volume, remedy)| !volume.is_scratch() || !matches!(remedy, Remedy::None))
                 .collect();
             Self {
                 node,

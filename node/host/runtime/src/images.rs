@@ -74,6 +74,14 @@ impl RuntimesHandle {
         }
     }
 
+    /// The paths that an image declares as volumes, if they are known.
+    pub async fn image_volumes(&self, image: &str, namespace: &str) -> Vec<String> {
+        match &self.shared.docker {
+            Some(docker) => docker.image_volumes(image, namespace).await,
+            None => Vec::new(),
+        }
+    }
+
     /// The tags of an image's repository. Uses the namespace's login if it has one.
     pub async fn image_tags(&self, image: &str, namespace: &str) -> Result<Vec<String>, TagError> {
         let docker = self.shared.docker.as_ref().ok_or(NO_CONTAINERS)?;

@@ -15,6 +15,7 @@ mod power_cuts;
 mod progress;
 mod records;
 mod replace;
+mod writes;
 
 use std::fs::{self, DirBuilder};
 use std::io;

@@ -26,6 +26,9 @@ pub struct BackupTarget {
     /// When volumes without a schedule of their own are saved here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<String>,
+    /// Whether Dunlin has created it for the default backups, because no user had added a target.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_automatic: bool,
 }
 
 /// The backup targets, ordered by name.

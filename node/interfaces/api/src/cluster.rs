@@ -278,6 +278,14 @@ pub struct AvailabilityRequest {
     pub availability: Availability,
 }
 
+/// Names the nodes that the caller knows to be off.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ReleaseRequest {
+    /// Their names or ids.
+    pub nodes: Vec<String>,
+}
+
 /// Changes the labels that the cluster gives a node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

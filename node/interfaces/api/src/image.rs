@@ -88,6 +88,9 @@ pub struct ImageContent {
     /// The image's architectures, such as `arm64`, if they are known and the nodes differ in architecture.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub archs: Vec<String>,
+    /// The paths that the image declares as volumes, if the tag is new to its project and the cluster has several nodes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<String>,
     /// With `updates_of`: the newest tag in the service's range or, without a range, the newest patch, minor and major
     /// version.
     #[serde(skip_serializing_if = "Vec::is_empty")]

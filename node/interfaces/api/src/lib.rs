@@ -88,8 +88,8 @@ pub use backup::{
 pub use cluster::{
     AuditEntry, AuditList, AvailabilityRequest, Counts, DnsStatus, DocumentStatus, HaltProgress,
     LabelsRequest, LeaveQuery, Membership, Node, NodeList, NodePath, NodeQuery, NodeState,
-    NodeStatus, PathKind, RedeemRequest, RemovalResponse, RemoveQuery, Ticket, TicketRequest,
-    VersionInfo,
+    NodeStatus, PathKind, RedeemRequest, ReleaseRequest, RemovalResponse, RemoveQuery, Ticket,
+    TicketRequest, VersionInfo,
 };
 pub use difference::{Difference, changed_lines, differences};
 pub use dunlin_model::{
@@ -189,7 +189,7 @@ pub use traffic::{
     ServiceRoutes,
 };
 pub use volume::{
-    Coverage, CoverageQuery, DrivenVolume, HistoryCopy, Volume, VolumeAside, VolumeCopy,
-    VolumeCreated, VolumeHistory, VolumeList, VolumeMove, VolumeMoved, VolumePromoted,
-    VolumeProtection, VolumeQuery, VolumeRemoval, VolumeStandby, VolumeTarget,
+    Coverage, CoverageQuery, DrivenVolume, HistoryCopy, ProtectRequest, Protected, Volume,
+    VolumeAside, VolumeCopy, VolumeCreated, VolumeHistory, VolumeList, VolumeMove, VolumeMoved,
+    VolumePromoted, VolumeProtection, VolumeQuery, VolumeRemoval, VolumeStandby, VolumeTarget,
 };

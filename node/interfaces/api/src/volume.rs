@@ -92,9 +92,19 @@ pub struct Volume {
     /// data can name it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub basis: Option<String>,
+    /// Set for an anonymous volume that holds data of its service.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_written: bool,
+    /// Set for an anonymous volume that becomes data with its first write.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_watched: bool,
 }
 
 impl Volume {
+    pub fn is_scratch(&self) -> bool {
+        self.volume.kind() == dunlin_model::VolumeKind::Anonymous && !self.is_written
+    }
+
     /// The name for messages and pages.
     pub fn shown(&self) -> String {
         self.name.clone().unwrap_or_else(|| self.volume.to_string())
@@ -156,6 +166,25 @@ pub struct VolumeProtection {
     /// The schedule of its backups, from a service or from the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backups: Option<BackupPolicy>,
+}
+
+/// Asks for the default copies and backups.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ProtectRequest {
+    /// Only for this namespace.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+}
+
+/// The response to a [`ProtectRequest`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Protected {
+    /// The services that have got the defaults.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
+    pub services: Vec<ServiceKey>,
 }
 
 impl VolumeProtection {

@@ -5,6 +5,7 @@
 //! Lists that span several namespaces are not refused but filtered ([`Caller::sees`]).
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use dunlin_api::routes::Segments as _;
@@ -36,7 +37,9 @@ pub struct Caller {
     /// Whether its deploys restore an earlier version.
     pub(crate) is_going_back: bool,
     /// The operation to which its removals belong. Without one, each change is an operation of its own.
-    removal: Option<std::sync::Arc<Removal>>,
+    removal: Option<Arc<Removal>>,
+    /// What the steps of its request have to tell it; `None` if its front shows no notes.
+    notes: Option<Arc<Mutex<Vec<String>>>>,
     /// The risks that the caller accepts with this request.
     pub consent: Consent,
 }
@@ -68,6 +71,31 @@ pub fn new_removal() -> Removal {
 }
 
 impl Caller {
+    /// The same caller, for whom [notes](Self::tell) are kept.
+    #[must_use]
+    pub fn listening(&self) -> Self {
+        Self {
+            notes: Some(Arc::default()),
+            ..self.clone()
+        }
+    }
+
+    pub fn tell(&self, note: String) {
+        if let Some(notes) = &self.notes {
+            notes
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .push(note);
+        }
+    }
+
+    pub fn take_notes(&self) -> Vec<String> {
+        let notes = self.notes.iter();
+        let taken = notes
+            .map(|all| std::mem::take(&mut *all.lock().unwrap_or_else(PoisonError::into_inner)));
+        taken.flatten().collect()
+    }
+
     /// A local user, identified by the kernel's peer credentials.
     pub fn local(author: String) -> Self {
         Self::keyless(author, Rights::Local)
@@ -125,6 +153,7 @@ impl Caller {
             is_admitted: false,
             is_going_back: false,
             removal: None,
+            notes: None,
             consent: Consent::default(),
         }
     }

@@ -6,6 +6,7 @@ pub mod backup;
 pub mod bundle;
 pub mod clutter;
 mod copies;
+mod defaults;
 mod document;
 pub mod files;
 mod migration;
@@ -101,6 +102,7 @@ impl Data {
             moves.run(stop.clone()),
             keeping,
             stop.run_until_cancelled(adoption::protect(self)),
+            stop.run_until_cancelled(Box::pin(defaults::follow(self))),
             stop.run_until_cancelled(Box::pin(paths::watch::follow(self))),
             backup::follow(self.clone(), stop.clone())
         );

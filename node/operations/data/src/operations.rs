@@ -3,6 +3,7 @@
 pub mod backups;
 pub mod history;
 pub(crate) mod kept;
+pub mod protect;
 pub(crate) mod series;
 pub mod state;
 pub mod undo;

@@ -3,7 +3,7 @@
 //! Each target is a secret in the namespace [`BACKUP_TARGETS`], which full nodes may decrypt. It holds the
 //! repository's key. The passphrase is a secret in [`RECOVERY`], which only nodes with the right to all secrets get.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -19,6 +19,7 @@ use dunlin_base::streams::{BackupRequest, StreamRequest, Streams};
 use dunlin_core::data::node_name;
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
+use dunlin_core::services::backups::automatic::{self, is_automatic};
 use dunlin_core::services::backups::first_target;
 use dunlin_gossip::membership::Distance;
 use dunlin_runtime::SecretVault;
@@ -220,15 +221,37 @@ pub(crate) fn addresses(engine: &Engine) -> BTreeMap<String, String> {
         .collect()
 }
 
+/// The same without the automatic targets.
+pub(crate) fn addresses_of_users(engine: &Engine) -> BTreeMap<String, String> {
+    let mut all = addresses(engine);
+    all.retain(|name, _| !is_automatic(engine.desired(), name));
+    all
+}
+
+/// The automatic targets that have the newest backup of no volume. Nothing waits for such a target if its host is away.
+pub(crate) fn unused(engine: &Engine) -> BTreeSet<String> {
+    let mut names: BTreeSet<String> = automatic::all(engine.desired())
+        .map(|(name, _)| name.to_owned())
+        .collect();
+    for copy in engine.volumes().into_iter().filter(|copy| copy.counts) {
+        if let Some(backup) = copy.held.backup {
+            names.remove(&backup.target);
+        }
+    }
+    names
+}
+
 /// Names a target's repository, whatever its address and credentials are.
 pub fn repository_of(vault: &SecretVault, target: &str) -> Option<String> {
     Some(Target::open(vault, target).ok()?.repository())
 }
 
-/// The name of a target whose backups this member stores.
+/// The name of a target that a user has added, and whose backups this member stores.
 pub fn target_on(engine: &Engine, vault: &SecretVault, node: NodeId) -> Option<String> {
     let mut targets = addresses(engine).into_iter();
     let found = targets.find(|(name, address)| match Target::open(vault, name) {
+        // The default backups begin anew on another host.
+        _ if is_automatic(engine.desired(), name) => false,
         Ok(target) => target.node == Some(node),
         // Plain nodes of a tightened cluster see only the address.
         Err(_sealed) => address.strip_prefix("node:") == Some(node_name(engine, node).as_str()),
@@ -307,7 +330,7 @@ impl Backups {
         if let Some(name) = name {
             return Ok(name.to_owned());
         }
-        let names = self.names().await?;
+        let names = self.names_of_users().await?;
         match &names[..] {
             [only] => Ok(only.clone()),
             [] => {
@@ -337,7 +360,7 @@ impl Backups {
     ) -> Result<Option<BackupPolicy>, ErrorBody> {
         let volume = volume.clone();
         self.engine
-            .ask(move |engine| engine.backup_policy(&volume).cloned())
+            .ask(move |engine| engine.backup_policy(&volume))
             .await
             .map_err(unanswered)
     }
@@ -360,6 +383,12 @@ impl Backups {
             .map_err(unanswered)?
             .into_keys()
             .collect())
+    }
+
+    /// The targets that users have added.
+    pub(crate) async fn names_of_users(&self) -> Result<Vec<String>, ErrorBody> {
+        let known = self.engine.ask(addresses_of_users).await;
+        Ok(known.map_err(unanswered)?.into_keys().collect())
     }
 
     /// The backups of a target, the oldest first, and a text for each that cannot be read.

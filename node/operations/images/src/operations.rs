@@ -72,9 +72,13 @@ pub async fn look_up_all(
     let known = context.engine.ask(move |engine| {
         let pushed = asked.iter().map(|asked| pushed(engine, &own, &asked.image));
         let pushed = pushed.collect::<Vec<_>>();
-        (are_alike(engine), pushed)
+        (
+            are_alike(engine),
+            engine.observed().nth(1).is_some(),
+            pushed,
+        )
     });
-    let (are_alike, pushed) = known.await?;
+    let (are_alike, has_peers, pushed) = known.await?;
     let runtimes = &context.runtimes;
     let questions = stream::iter(questions.into_iter().zip(pushed));
     let answers = questions.map(async |(question, pushed)| {
@@ -92,6 +96,14 @@ pub async fn look_up_all(
         {
             let named = ImageRef::pinned(&answer.image, digest);
             answer.archs = runtimes.image_archs(&named, namespace).await;
+        }
+        if let Some(digest) = answer
+            .digest
+            .as_ref()
+            .filter(|_| has_peers && known.is_none())
+        {
+            let named = ImageRef::pinned(&answer.image, digest);
+            answer.volumes = runtimes.image_volumes(&named, namespace).boxed().await;
         }
         answer
     });

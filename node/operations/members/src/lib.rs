@@ -22,6 +22,7 @@ mod protection;
 pub mod rebalance;
 pub mod redeem;
 pub mod rejoin;
+pub mod release;
 pub mod rights;
 pub mod roles;
 pub mod tickets;

@@ -4,7 +4,6 @@ use dunlin_api::{Check, CheckStatus};
 use dunlin_base::clock::wall_millis;
 use dunlin_core::data::{drivers, protection, remove};
 use dunlin_core::engine::Engine;
-use dunlin_state::model::VolumeKind;
 
 /// More rows would hide the other checks.
 const MAX_ROWS: usize = 10;
@@ -13,11 +12,9 @@ pub(crate) fn checks(engine: &Engine) -> Vec<Check> {
     let active = engine
         .volumes()
         .into_iter()
-        .filter(|copy| copy.counts)
+        .filter(|copy| copy.counts && !copy.held.is_scratch())
         .map(|copy| copy.held.volume);
-    let used = active.filter(|volume| {
-        volume.kind() != VolumeKind::Anonymous && !remove::users(engine, volume).is_empty()
-    });
+    let used = active.filter(|volume| !remove::users(engine, volume).is_empty());
     let mut all: Vec<_> = used
         .filter_map(|volume| protection::of(engine, &volume, wall_millis()))
         .collect();
@@ -36,12 +33,10 @@ pub(crate) fn checks(engine: &Engine) -> Vec<Check> {
     let rows = all.into_iter().map(|found| {
         let fix = match (found.lapses.is_empty(), found.safe_at) {
             (false, _) => Some(found.lapses.join("; ")),
-            (true, None) => {
-                Some("if that matters, give the volume a 'backup' or 'standby' key".to_owned())
-            }
+            (true, None) => Some("`dunlin status` says why it has no second copy".to_owned()),
             (true, Some(_)) => None,
         };
-        row(found.lapses.is_empty(), found.loss, fix)
+        row(fix.is_none(), found.loss, fix)
     });
     let more = rest.first().map(|next| {
         row(

@@ -107,7 +107,7 @@ async fn attempt(
 
     let warnings = prepare_data(context, caller, request, &commands).await?;
     // The whole deploy has passed. In one of its parts, a port may end that a later part serves.
-    let caller = &caller.accepting_kinds(&[RiskKind::ClosedRoute]);
+    let caller = &caller.accepting_kinds(&[RiskKind::ClosedRoute]).listening();
     let (changed, rest) = match Replacement::plan(context, caller, request, units).await? {
         Some(mut work) => (
             work.write(context, caller, &mut entry).await?,
@@ -132,6 +132,7 @@ async fn attempt(
             .map(copied)
             .chain(notes.clone())
             .chain(warnings)
+            .chain(caller.take_notes())
             .chain(away)
             .chain(hidden)
             .collect(),

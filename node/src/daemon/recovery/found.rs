@@ -34,6 +34,7 @@ pub(super) fn complete(recovered: &mut Recovered, data_dir: &Path, returns: bool
         succeeds: None,
         lineage: None,
         impediment: None,
+        is_written: false,
     }));
 }
 
@@ -74,6 +75,7 @@ mod tests {
             succeeds: None,
             lineage: None,
             impediment: None,
+            is_written: false,
         });
         let root = VolumeRoot::below(data_dir.path());
         for held in &reserved[..2] {

@@ -70,6 +70,7 @@ impl Runtime {
             succeeds: None,
             lineage: None,
             impediment: None,
+            is_written: false,
         })
     }
 

@@ -23,9 +23,10 @@ pub(super) fn plan_people(world: &mut Simulation, scenario: Scenario, services: 
     if scenario == Scenario::Projects {
         return plan_projects(world, services);
     }
+    let most = if scenario == Scenario::Sole { 1 } else { 6 };
     for service in 0..services {
         let at = FORMED + world.rng.random_range(0..2 * SECOND);
-        let replicas = Some(world.rng.random_range(1..=6));
+        let replicas = Some(world.rng.random_range(1..=most));
         world.plan_op(
             at,
             Op::Deploy {
@@ -46,7 +47,7 @@ pub(super) fn plan_people(world: &mut Simulation, scenario: Scenario, services: 
         // Only the last service is removed, and no operation edits it.
         let at = FORMED + world.rng.random_range(8 * SECOND..40 * SECOND);
         let service = services;
-        let replicas = Some(2);
+        let replicas = Some(most.min(2));
         world.plan_op(
             FORMED + 3 * SECOND,
             Op::Deploy {
@@ -65,7 +66,7 @@ pub(super) fn plan_people(world: &mut Simulation, scenario: Scenario, services: 
         let op = if world.rng.random_bool(0.6) {
             Op::Scale {
                 service,
-                replicas: world.rng.random_range(least..=6),
+                replicas: world.rng.random_range(least..=most),
             }
         } else {
             // Every image is written once, so that it identifies the write.

@@ -51,6 +51,7 @@ pub(super) fn plan_trouble(world: &mut Simulation, scenario: Scenario, ends: u64
             }
             plan_stalls(world, ends);
         }
+        Scenario::Sole => plan_growth(world),
         Scenario::Standby | Scenario::Interrupted => {
             plan_hits(world, ends);
             plan_jumps(world);
@@ -111,6 +112,19 @@ fn plan_joins(world: &mut Simulation) {
         world.plan(strikes, fault);
         let back = strikes + world.rng.random_range(SECOND..6 * SECOND);
         world.plan(back, Fault::Start(host));
+    }
+}
+
+/// Hosts die and the network splits. The absent hosts join just before the second split, which may then find the
+/// voters changing.
+fn plan_growth(world: &mut Simulation) {
+    plan_crashes(world, 3);
+    plan_splits(world);
+    for host in 0..world.hosts.len() {
+        if world.hosts[host].is_absent {
+            let at = FORMED + world.rng.random_range(21 * SECOND..22 * SECOND);
+            world.plan(at, Fault::Arrive(host));
+        }
     }
 }
 

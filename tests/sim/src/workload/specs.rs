@@ -50,6 +50,7 @@ pub(super) fn spec(number: usize, version: u32, variety: Variety) -> ServiceSpec
         Variety::Strict => inherit(&mut spec, number),
         Variety::Standby => stand_by(&mut spec, number),
         Variety::Once => begin_once(&mut spec, number),
+        Variety::Sole => be_alone(&mut spec, number),
         Variety::Volumes => hold(&mut spec, number),
         Variety::Projects => belong(&mut spec, number),
         Variety::Following => follow(&mut spec, number),
@@ -269,6 +270,24 @@ fn begin_once(spec: &mut ServiceSpec, number: usize) {
         }),
         ..Job::default()
     }));
+}
+
+/// Every second service writes to shared storage. The others are scheduled jobs, with and without retries.
+fn be_alone(spec: &mut ServiceSpec, number: usize) {
+    if number.is_multiple_of(2) {
+        spec.volumes.push(VolumeMount {
+            source: format!("/mnt/nfs/s{number}"),
+            target: "/data".to_owned(),
+            allow_empty: true,
+            ..VolumeMount::default()
+        });
+        return;
+    }
+    begin_once(spec, number);
+    if let Some(job) = &mut spec.job {
+        job.completions = 1;
+        job.retries = if number % 4 == 1 { 3 } else { 0 };
+    }
 }
 
 /// Checks quick enough for everything to happen several times in a run.

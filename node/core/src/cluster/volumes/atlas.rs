@@ -212,6 +212,19 @@ impl Atlas {
         homes.len() > 1 && homes.iter().all(|home| *home == node)
     }
 
+    /// Whether a node has the active copy of any data.
+    pub(crate) fn has_active(&self, node: NodeId) -> bool {
+        let mut volumes = self
+            .nodes
+            .get(&node)
+            .into_iter()
+            .flat_map(|own| &own.volumes);
+        volumes.any(|volume| {
+            let home = self.home(volume);
+            home.is_some_and(|(home, held)| home == node && held.used && !held.is_scratch())
+        })
+    }
+
     /// Groups volumes by the nodes that have their active copies.
     pub(crate) fn hosts(&self, volumes: &BTreeSet<VolumeId>) -> Hosts {
         let mut hosts = Hosts::new();

@@ -5,27 +5,42 @@ use std::collections::BTreeSet;
 use dunlin_state::desired::Desired;
 use dunlin_state::model::{ServiceKey, Standby, VolumeId};
 
-use super::{copies, project_sets};
+use super::{copies, defaults, is_dispensable, project_sets};
 use crate::cluster::Cluster;
 
-/// A volume's standby setting, and the first service that sets it. Of several settings, the one with the shortest time
-/// wins.
-pub(crate) fn setting(desired: &Desired, volume: &VolumeId) -> Option<(ServiceKey, Standby)> {
+/// A volume's standby setting, and the service that it is for: the one of a key, or else the default.
+pub(crate) fn setting(
+    cluster: &Cluster,
+    desired: &Desired,
+    volume: &VolumeId,
+) -> Option<(ServiceKey, Standby)> {
+    asked_setting(cluster, desired, volume).or_else(|| {
+        let user = defaults::covering(cluster, desired, volume)?;
+        // Members of a quorum copy their data themselves.
+        let is_alone = user.service.spec.policy.quorum.is_none();
+        is_alone.then(|| (user.key.clone(), Standby::by_default()))
+    })
+}
+
+/// The setting that a key gives a volume, and the first service that sets it. Of several settings, the one with the
+/// shortest time wins.
+pub(crate) fn asked_setting(
+    cluster: &Cluster,
+    desired: &Desired,
+    volume: &VolumeId,
+) -> Option<(ServiceKey, Standby)> {
     let services = desired.services.iter();
     let said = services.filter_map(|(key, service)| {
-        let mut standbys = service.spec.policy.standby.iter();
-        let of_volume = |source: &str| {
-            ServiceKey::place_of(key.namespace(), source) == (volume.namespace(), volume.name())
-        };
-        let (_, standby) = standbys.find(|(source, _)| of_volume(source))?;
+        let standby = super::setting(volume, key, &service.spec)?;
         let is_used = volume.is_used_by(key, &service.spec.volumes);
-        is_used.then(|| (key.clone(), *standby))
+        is_used.then(|| (key.clone(), standby))
     });
     said.min_by_key(|(key, standby)| (standby.every_ms, key.clone()))
+        .filter(|_| !is_dispensable(cluster, desired, volume))
 }
 
 pub(crate) fn is_copied(cluster: &Cluster, desired: &Desired, volume: &VolumeId) -> bool {
-    setting(desired, volume).is_some_and(|(_, standby)| standby.copies > 0)
+    setting(cluster, desired, volume).is_some_and(|(_, standby)| standby.copies > 0)
         && copies::active(cluster, volume).is_some()
 }
 

@@ -10,6 +10,8 @@ use crate::cluster::Cluster;
 const SAMPLES: usize = 5;
 /// Fewer pauses may be those of a first load.
 const ENOUGH_SAMPLES: usize = 3;
+/// A volume that grows by fewer bytes keeps its reported size.
+const LEAST_GROWTH: u64 = 32 << 20;
 
 /// Pauses are in milliseconds. One that has ended at its limit counts with the time that it would have needed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,6 +24,8 @@ pub enum Measured {
         pause_ms: u64,
         has_room: bool,
     },
+    /// The bytes on disk.
+    Size(u64),
     /// Why changed blocks cannot be tracked.
     Untracked(String),
     /// An audit has found that tracked blocks had left a copy wrong.
@@ -33,6 +37,7 @@ pub(crate) struct Cost {
     refreshes: VecDeque<u64>,
     snapshot_ms: u64,
     forecast_ms: u64,
+    bytes: Option<u64>,
     pub(crate) lacks_room: bool,
     pub(crate) untracked: Option<String>,
     pub(crate) has_missed: bool,
@@ -91,11 +96,24 @@ impl Costs {
                 Measured::Forecast { pause_ms, has_room } => {
                     (cost.forecast_ms, cost.lacks_room) = (*pause_ms, !has_room)
                 }
+                Measured::Size(bytes) => cost.bytes = Some(*bytes),
                 Measured::Untracked(why) => cost.untracked = Some(why.clone()),
                 Measured::MissedWrite => cost.has_missed = true,
             }
         }
         self.0.retain(|volume, _| is_held(volume));
+    }
+
+    /// Like [`Self::report`], for the sizes.
+    pub(crate) fn report_sizes(&self, reported: &mut BTreeMap<VolumeId, u64>) -> bool {
+        let sizes = self.0.iter().filter_map(|(volume, cost)| {
+            let bytes = cost.bytes?;
+            let is_close = |old: &&u64| old.abs_diff(bytes) <= (**old / 32).max(LEAST_GROWTH);
+            let close = reported.get(volume).filter(is_close);
+            Some((volume.clone(), close.copied().unwrap_or(bytes)))
+        });
+        let now: BTreeMap<VolumeId, u64> = sizes.collect();
+        std::mem::replace(reported, now) != *reported
     }
 
     /// Updates the pauses that this node reports, and returns whether they have changed. A change of less than a fifth

@@ -251,6 +251,7 @@ mod tests {
             succeeds: None,
             lineage: None,
             impediment: None,
+            is_written: false,
         };
         for (n, name) in (1..).zip(names) {
             let report = NodeReport {
@@ -320,6 +321,7 @@ mod tests {
             succeeds: None,
             lineage: None,
             impediment: None,
+            is_written: false,
         };
         let register = NodeRegister {
             node: id(node),

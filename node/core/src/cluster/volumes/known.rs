@@ -33,7 +33,7 @@ pub(crate) fn known_data(
     node: NodeId,
 ) -> KnownData {
     let atlas = cluster.atlas();
-    let pinning = || spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
+    let pinning = || super::needed(cluster, spec, slot);
     let is_saved = atlas.nodes.get(&node).is_some_and(|known| known.is_saved);
     // A voter that can store nothing would block every takeover that needs it, so its memory counts. The data's own node
     // must store its record.
@@ -81,7 +81,7 @@ pub(crate) fn successor(
     slot: &SlotId,
 ) -> Option<(VolumeId, NodeId)> {
     let atlas = cluster.atlas();
-    let mut pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
+    let mut pinning = super::needed(cluster, spec, slot);
     pinning.find_map(|volume| {
         atlas
             .home(&volume)
@@ -101,7 +101,7 @@ pub(crate) fn stamp(
     node: NodeId,
 ) -> Option<u64> {
     let atlas = cluster.atlas();
-    let pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
+    let pinning = super::needed(cluster, spec, slot);
     let stamps = pinning.filter_map(|volume| {
         let held: &HeldVolume = atlas.copies.get(&volume)?.get(&node)?;
         let (generation, since) = held.standby_rank()?;
@@ -118,7 +118,7 @@ pub(crate) fn needs_confirmation(
     slot: &SlotId,
     node: NodeId,
 ) -> bool {
-    let mut pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
+    let mut pinning = super::needed(cluster, spec, slot);
     let atlas = cluster.atlas();
     pinning.any(|volume| {
         atlas.generation_beside(&volume, node) > 0 || reservation(atlas, &volume, node).is_some()
@@ -170,6 +170,7 @@ mod tests {
             succeeds: succeeds.then_some(Succession { generation, at }),
             lineage: None,
             impediment: None,
+            is_written: false,
         }
     }
 

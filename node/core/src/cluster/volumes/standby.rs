@@ -3,7 +3,7 @@
 use dunlin_state::model::human::{Span, in_words};
 use dunlin_state::model::{
     Choice, DiskFault, Failover, NodeId, ServiceKey, ServiceSpec, SlotId, Standby, VolumeId,
-    YieldStage,
+    VolumeKind, YieldStage,
 };
 use serde::{Deserialize, Serialize};
 
@@ -51,7 +51,10 @@ pub(crate) fn setting(
     spec: &ServiceSpec,
 ) -> Option<Standby> {
     let is_it = |source: &str| {
-        ServiceKey::place_of(service.namespace(), source) == (volume.namespace(), volume.name())
+        // No key can name an anonymous volume, so it goes with the other volumes of its service.
+        volume.kind() == VolumeKind::Anonymous
+            || ServiceKey::place_of(service.namespace(), source)
+                == (volume.namespace(), volume.name())
     };
     let mut standbys = spec.policy.standby.iter();
     let (_, standby) = standbys.find(|(source, _)| is_it(source))?;
@@ -96,7 +99,7 @@ pub(super) fn heir(cluster: &Cluster, spec: &ServiceSpec, slot: &SlotId) -> Opti
     if lacks_voters || spec.policy.standby.is_empty() {
         return None;
     }
-    let pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
+    let pinning = super::needed(cluster, spec, slot);
     let lost: Vec<VolumeId> = pinning.filter(|volume| is_lost(cluster, volume)).collect();
     let by_itself = |volume: &VolumeId| said(volume, &slot.service, spec) == Some(Failover::Auto);
     if lost.is_empty() || !lost.iter().all(by_itself) {
@@ -208,6 +211,7 @@ mod tests {
                 succeeds: None,
                 lineage: None,
                 impediment: None,
+                is_written: false,
             });
             let copies = copies.iter().filter(|(at, ..)| *at == node);
             let copies = copies.map(|(_, volume, at)| StandbyCopy {

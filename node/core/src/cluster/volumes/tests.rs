@@ -17,6 +17,7 @@ fn held(generation: u64, used: bool) -> HeldVolume {
         succeeds: None,
         lineage: None,
         impediment: None,
+        is_written: false,
     }
 }
 

@@ -167,19 +167,24 @@ pub(crate) fn project_sets(
         }
     }
     let services = desired.services.iter().take_while(|_| volumes.len() > 1);
-    for (key, service) in services.filter(|(_, service)| !service.spec.volumes.is_empty()) {
+    for (key, service) in services {
         let policy = &service.spec.policy;
+        let first = super::slot_id(key, Slot::Replica(0));
+        let anonymous = of_slots.get(&first).cloned().unwrap_or_default();
+        if service.spec.volumes.is_empty() && anonymous.is_empty() {
+            continue;
+        }
         if joins(policy)
             && policy.quorum.is_none()
             && service.spec.mode == Mode::Replicated
             && let Some(project) = ProjectKey::of(key, policy.project.as_deref())
         {
-            let first = super::slot_id(key, Slot::Replica(0));
             let mounted = service
                 .spec
                 .volumes
                 .iter()
-                .filter_map(|mount| mount.pinning(&first));
+                .filter_map(|mount| mount.pinning(&first))
+                .chain(anonymous);
             of_projects
                 .entry(project)
                 .or_default()

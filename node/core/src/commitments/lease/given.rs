@@ -1,15 +1,19 @@
 //! A voter's permanent grants: parts of jobs that must never start twice.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use dunlin_state::model::{NodeId, RunId, ServiceKey};
+use dunlin_state::model::{MAX_ACTIVE_RUNS, NodeId, RunId, ServiceKey};
 
 use super::parts::Message;
 use super::{Grant, Memory, Part, Try};
 
 /// Number of most recent parts that a voter remembers. Each takes about 200 bytes, and all are written together.
 const MAX_PARTS: usize = 512;
+
+/// Number of most recent instants of one schedule that a voter remembers: more than can be active, and few enough that
+/// each grant writes little.
+const MAX_INSTANTS: usize = MAX_ACTIVE_RUNS + 8;
 
 /// Maximum number of jobs for which a voter remembers the latest forgotten instant.
 const MAX_FORGOTTEN: usize = 512;
@@ -105,7 +109,16 @@ impl Ledger {
 
     fn give(&mut self, part: Part, node: NodeId, by: Try, now: u64) {
         while self.entries.len() >= MAX_PARTS {
-            self.forget_oldest();
+            self.forget_oldest(|_| true);
+        }
+        if let Some((job, RunId::Instant(_))) = RunId::of_service(&part.slot.service) {
+            let is_of_job = |other: &Part| {
+                let run = RunId::of_service(&other.slot.service);
+                matches!(run, Some((of, RunId::Instant(_))) if of == job)
+            };
+            while self.instants(is_of_job) > MAX_INSTANTS {
+                self.forget_oldest(is_of_job);
+            }
         }
         let entry = Entry {
             node,
@@ -118,8 +131,19 @@ impl Ledger {
         self.write_at = Some(now);
     }
 
-    fn forget_oldest(&mut self) {
-        let oldest = self.entries.iter().min_by_key(|(_, entry)| entry.number);
+    fn instants(&self, counts: impl Fn(&Part) -> bool) -> usize {
+        let parts = self.entries.keys().filter(|part| counts(part));
+        let runs: BTreeSet<&ServiceKey> = parts.map(|part| &part.slot.service).collect();
+        runs.len()
+    }
+
+    pub(super) fn distrust_after(&mut self, seconds: u64) {
+        self.forgotten.retain(|_, instant| *instant <= seconds);
+    }
+
+    fn forget_oldest(&mut self, counts: impl Fn(&Part) -> bool) {
+        let entries = self.entries.iter().filter(|(part, _)| counts(part));
+        let oldest = entries.min_by_key(|(_, entry)| entry.number);
         let Some(part) = oldest.map(|(part, _)| part.clone()) else {
             return;
         };

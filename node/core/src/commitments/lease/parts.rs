@@ -68,6 +68,8 @@ pub(crate) struct Wanted {
     /// See [`Part::deployed`].
     pub(crate) deployed: u64,
     pub(crate) voters: Vec<NodeId>,
+    /// The stamp of the electorate, unless the job names its voters.
+    pub(crate) electorate: Option<u64>,
     pub(crate) begun: bool,
 }
 
@@ -84,6 +86,7 @@ pub(crate) struct Grants {
 struct GrantRequest {
     part: Part,
     voters: Vec<NodeId>,
+    electorate: Option<u64>,
     by: Try,
     given: BTreeSet<NodeId>,
     refusals: BTreeMap<NodeId, Refusal>,
@@ -172,7 +175,11 @@ impl GrantRequest {
         let pause = if is_lost { ASK_AGAIN_MS } else { ASK_MS };
         self.ask_at = now.saturating_add(pause);
         let (part, by) = (self.part.clone(), self.by);
-        let ask = Message::Ask { part, by };
+        let ask = Message::Ask {
+            part,
+            by,
+            electorate: self.electorate,
+        };
         let others = self.voters.iter().filter(|v| !self.given.contains(v));
         effects.extend(others.map(|to| Effect::Send {
             to: *to,
@@ -220,10 +227,14 @@ impl Grants {
     pub(crate) fn want(&mut self, wanted: BTreeMap<SlotId, Wanted>, now: u64) {
         let mut given_up = Vec::new();
         self.requests.retain(|slot, request| {
-            let same = wanted
-                .get(slot)
-                .filter(|w| w.deployed == request.part.deployed && w.voters == request.voters);
+            let same = wanted.get(slot);
+            let same = same.filter(|wanted| wanted.deployed == request.part.deployed);
             request.begun |= same.is_some_and(|wanted| wanted.begun);
+            // What has begun needs no voters any more.
+            let same = same.filter(|wanted| request.begun || wanted.voters == request.voters);
+            if let Some(wanted) = same {
+                request.electorate = wanted.electorate;
+            }
             if same.is_none() && !request.begun {
                 given_up.push(TakenBack {
                     part: request.part.clone(),
@@ -249,6 +260,7 @@ impl Grants {
                     deployed,
                 },
                 voters: wanted.voters,
+                electorate: wanted.electorate,
                 by: Try { id, round: 0 },
                 given: BTreeSet::new(),
                 refusals: BTreeMap::new(),
@@ -270,7 +282,7 @@ impl Grants {
         now: u64,
     ) -> Vec<Effect> {
         match message {
-            Message::Ask { part, by } => {
+            Message::Ask { part, by, .. } => {
                 let answer = self.ledger.ask(from, part, by, open, now);
                 let answer = answer.map(|message| Effect::Send { to: from, message });
                 answer.into_iter().collect()
@@ -334,6 +346,11 @@ impl Grants {
             .chain(taken_back)
             .chain(self.ledger.write_due())
             .min()
+    }
+
+    /// Ends the refusal of instants up to one that lies after this time, in seconds: a wrong clock has caused it.
+    pub(crate) fn distrust_after(&mut self, seconds: u64) {
+        self.ledger.distrust_after(seconds);
     }
 
     /// The voter state to persist, if it has changed.

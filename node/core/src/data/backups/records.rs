@@ -85,6 +85,7 @@ fn fate(setting: &Setting) -> Fate {
         | Setting::PluginOptions(..)
         | Setting::Images(_)
         | Setting::AdmitUntil(_)
+        | Setting::Electorate(_)
         | Setting::Upgrade(_)
         | Setting::Delivery(..)
         | Setting::Issuer(_, None)

@@ -2,8 +2,8 @@
 
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::volumes::{Hosts, project_sets};
-use crate::data::is_per_node;
-use crate::data::node_name;
+use crate::data::{is_dispensable, is_per_node, node_name};
+use crate::services::backups::asked_policy;
 use crate::services::places::needed_volumes;
 use dunlin_gossip::membership::Distance;
 use dunlin_state::desired::{Command, Desired, Service, revision_of};
@@ -18,9 +18,15 @@ use crate::engine::Engine;
 
 /// The volumes of a namespace that are saved with others. A set stays within one namespace, because rights do.
 ///
-/// Volumes that may begin empty join only if they have a schedule.
-fn joining(engine: &Engine, namespace: &str) -> BTreeSet<VolumeId> {
+/// Volumes that may begin empty join only if they have a schedule. A default backup takes along nothing beyond its limits.
+fn joining(engine: &Engine, volume: &VolumeId) -> BTreeSet<VolumeId> {
+    let namespace = volume.namespace();
+    let is_default = asked_policy(engine.cluster(), engine.desired(), volume).is_none()
+        && engine.backup_policy(volume).is_some();
     let is_needed = |other: &VolumeId| {
+        if is_default || other.kind() == VolumeKind::Anonymous {
+            return !is_default;
+        }
         engine.desired().services.iter().any(|(key, service)| {
             let mut mounts = service.spec.volumes.chunks(1);
             mounts.any(|mount| !mount[0].allow_empty && other.is_used_by(key, mount))
@@ -28,7 +34,7 @@ fn joining(engine: &Engine, namespace: &str) -> BTreeSet<VolumeId> {
     };
     let joins = |other: &VolumeId| {
         other.namespace() == namespace
-            && other.kind() != VolumeKind::Anonymous
+            && !is_dispensable(engine, other)
             && !is_per_node(engine, other)
             && engine
                 .backup_policy(other)
@@ -67,10 +73,7 @@ pub fn saved_with(engine: &Engine, node: NodeId, volume: &VolumeId) -> BTreeSet<
             sets(engine.desired(), &held.filter(joins).cloned().collect()),
         );
     }
-    let mut hosts = engine
-        .cluster()
-        .atlas()
-        .hosts(&joining(engine, volume.namespace()));
+    let mut hosts = engine.cluster().atlas().hosts(&joining(engine, volume));
     containing(
         volume,
         sets(engine.desired(), &hosts.remove(&node).unwrap_or_default()),
@@ -97,11 +100,7 @@ impl ProjectSet {
                 left_out: Vec::new(),
             };
         }
-        let all = project_sets(
-            engine.desired(),
-            &joining(engine, volume.namespace()),
-            |_| true,
-        );
+        let all = project_sets(engine.desired(), &joining(engine, volume), |_| true);
         let (mut hosts, mut left_out) = (
             engine.cluster().atlas().hosts(&containing(volume, all)),
             Vec::new(),
@@ -176,14 +175,14 @@ fn is_updated(known: &Service, spec: &ServiceSpec) -> bool {
     known.revision != revision && revision_of(&whole) != revision
 }
 
-/// The named volumes with data without which a project's services do not start.
+/// The volumes with data without which a project's services do not start.
 pub fn volumes_of(engine: &Engine, project: &ProjectKey) -> BTreeSet<VolumeId> {
     let services = engine
         .desired()
         .services
         .iter()
         .filter(|(key, service)| project.has(key, &service.spec));
-    let needed = services.flat_map(|(key, service)| needed_volumes(key, service));
+    let needed = services.flat_map(|(key, service)| needed_volumes(engine.cluster(), key, service));
     needed
         .filter(|volume| {
             volume.namespace() == project.namespace
@@ -204,7 +203,7 @@ pub fn due_verifications(engine: &Engine, wall: u64) -> Vec<VolumeId> {
     let due = own.filter(|copy| {
         engine
             .backup_policy(&copy.held.volume)
-            .is_some_and(|policy| is_due(&copy.held, policy, wall))
+            .is_some_and(|policy| is_due(&copy.held, &policy, wall))
     });
     due.map(|copy| copy.held.volume).collect()
 }

@@ -1,4 +1,4 @@
-//! Takes in what copies cost, and reports the pauses.
+//! Takes in what copies cost, and reports the pauses and sizes.
 
 use dunlin_state::Now;
 use dunlin_state::model::VolumeId;
@@ -18,7 +18,8 @@ impl Controller {
         self.view.costs.add(volumes, measured, |volume| {
             atlas.held_by(volume, me).is_some()
         });
-        if self.view.costs.report(&mut self.view.host.pauses) {
+        let has_other_sizes = self.view.costs.report_sizes(&mut self.view.host.sizes);
+        if self.view.costs.report(&mut self.view.host.pauses) || has_other_sizes {
             self.publish_own(now);
             self.settle(now, &mut out);
         }

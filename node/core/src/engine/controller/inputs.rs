@@ -47,6 +47,14 @@ impl Controller {
         out
     }
 
+    pub fn volume_written(&mut self, volume: &VolumeId, now: Now) -> Outbox {
+        let mut out = self.outbox();
+        let volumes = self.replicas.volumes_mut();
+        volumes.mark_written(volume, self.view.me());
+        self.settle(now, &mut out);
+        out
+    }
+
     pub fn kept_changed(&mut self, mut kept: Vec<KeptData>, now: Now) -> Outbox {
         let mut out = self.outbox();
         kept.sort_by_cached_key(|kept| {
@@ -336,6 +344,8 @@ impl Controller {
                 host.unchecked_tags = tags;
             }
             ReportPart::Operations(operations) => host.operations = operations,
+            ReportPart::Room(room) => host.room = room,
+            ReportPart::Relayed(nodes) => self.view.cluster.relayed = nodes,
             ReportPart::Waiting(hosts) => host.waiting = hosts,
             ReportPart::Floating(addresses) => host.floating = addresses,
             ReportPart::Private(private) => host.private = private,

@@ -32,6 +32,7 @@ use crate::secrets::recipients;
 use crate::services::backups::targets;
 use crate::services::backups::{self, DueBackup};
 use crate::services::depend::{Gate, Wait};
+use crate::services::lasting;
 use crate::services::rollout::sites::{self, SiteStage};
 use dunlin_state::model::YieldStage;
 
@@ -75,6 +76,7 @@ impl Controller {
             volumes: self.replicas.volumes().held().cloned().collect(),
             failed_starts: self.replicas.failed_starts(),
             nominees: self.replicas.nominees().clone(),
+            acknowledgement: self.replicas.acknowledgement(),
             forgotten_backups: self.view.cluster.atlas().forgotten_backups(self.view.me()),
             has_backup_key: self.view.is_leaf()
                 && targets(&self.view.desired).any(|(key, _)| self.opens(key)),
@@ -296,11 +298,11 @@ impl Controller {
                 atlas.said_of(volume).collect()
             }
         };
-        backups::due(held, copies, &self.view.desired, wall)
+        backups::due(held, copies, &self.view.cluster, &self.view.desired, wall)
     }
 
-    pub fn backup_policy(&self, volume: &VolumeId) -> Option<&BackupPolicy> {
-        backups::policy_of(&self.view.desired, volume)
+    pub fn backup_policy(&self, volume: &VolumeId) -> Option<BackupPolicy> {
+        backups::policy_of(&self.view.cluster, &self.view.desired, volume)
     }
 
     /// The slots on this node that use the volume and may be running.
@@ -413,6 +415,7 @@ impl Controller {
     pub fn plan(&self, commands: &[Command]) -> Result<Plan, Rejection> {
         let mut commands = commands.to_vec();
         for command in &mut commands {
+            lasting::fill(command, &self.view.desired);
             voters::fill(command, &self.view.cluster, &self.view.desired);
         }
         plan(&self.view.cluster, &self.view.desired, &commands)

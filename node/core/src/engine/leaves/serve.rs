@@ -4,9 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dunlin_state::desired::{Catalog, Service, Share, import_parts, short_hash};
-use dunlin_state::model::{
-    Claim, NodeId, NodeRegister, NodeReport, Per, ServiceKey, VolumeId, VolumeKind,
-};
+use dunlin_state::model::{Claim, NodeId, NodeRegister, NodeReport, Per, ServiceKey, VolumeId};
 use dunlin_state::observed::Register;
 use dunlin_trust::Role;
 
@@ -133,7 +131,7 @@ impl Engine {
                 .report
                 .volumes
                 .iter()
-                .filter(|held| held.volume.kind() != VolumeKind::Anonymous);
+                .filter(|held| !held.is_scratch());
             for namespace in BTreeSet::from_iter(volumes.map(|held| held.volume.namespace())) {
                 holders
                     .entry(namespace.to_owned())

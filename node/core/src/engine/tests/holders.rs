@@ -200,6 +200,7 @@ fn said(node: NodeId, seq: u64, volume: &str, claims: u32) -> Bytes {
             succeeds: None,
             lineage: None,
             impediment: None,
+            is_written: false,
         }],
         ..NodeReport::default()
     };

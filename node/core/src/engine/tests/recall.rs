@@ -56,6 +56,7 @@ fn forget(net: &mut Net, host: u8, held: &HeldVolume) {
             succeeds: None,
             lineage: None,
             impediment: None,
+            is_written: false,
         }],
         ..Recovered::default()
     };

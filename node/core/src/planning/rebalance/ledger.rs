@@ -161,7 +161,7 @@ fn may_move(key: &ServiceKey, service: &Service, desired: &Desired) -> Result<()
         return Err(Stays::Quorum);
     }
     // In a move with data, the old replica stops before the new one starts.
-    if spec.policy.is_strict() && !with_data {
+    if service.is_exclusive() && !with_data {
         return Err(Stays::Strict);
     }
     match service.rollout.paused || service.rollout.canary.is_some() {

@@ -134,7 +134,7 @@ fn decide(
     if let Some(why) = done(claim.slot.slot, service).filter(|_| held.stage != Stage::Ended) {
         return Decision::Stop(why.to_owned());
     }
-    let strict = service.spec.policy.is_strict();
+    let strict = service.is_exclusive();
     if strict && let Some(other) = runs_elsewhere(held, view) {
         return Decision::Stop(format!("{} runs it", other.short()));
     }
@@ -246,10 +246,10 @@ fn why_drained(intent: &NodeIntent) -> String {
 
 /// Decides how the slot is handed to another node.
 fn go(held: &LocalReplica, service: &Service, view: &ClusterView, why: String) -> Decision {
-    let strict = service.spec.policy.is_strict() && held.may_run();
+    let strict = service.is_exclusive() && held.may_run();
     let SlotId { service: key, slot } = &held.claim.slot;
     let (_, spec) = service.target(*slot);
-    if service.is_once() && held.may_run() {
+    if service.is_once() && held.may_run() || service.begins_once() && held.claim.may_have_run() {
         // No other node may run this part, so it finishes here.
         return Decision::Keep;
     }
@@ -371,7 +371,7 @@ fn make_way(
     view: &ClusterView,
 ) -> Decision {
     let why = format!("preempted by {}", evicted.by);
-    let alone = view.cluster.alive().len() <= 1 || service.spec.policy.is_strict();
+    let alone = view.cluster.alive().len() <= 1 || service.is_exclusive();
     if !held.serves() || alone || service.jobs.run.is_some() {
         return Decision::Stop(why);
     }
@@ -409,7 +409,7 @@ fn goes_elsewhere(held: &LocalReplica, service: &Service, view: &ClusterView) ->
             view.me(),
         )
         .is_none()
-        && !service.spec.policy.is_strict()
+        && !service.is_exclusive()
         && has_another_place(&held.claim.slot, service, view)
 }
 

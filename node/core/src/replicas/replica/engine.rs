@@ -102,7 +102,7 @@ fn is_tied(slot: &SlotId, view: &ClusterView) -> bool {
     };
     let (_, spec) = service.target(*slot);
     matches!(slot, Slot::Node(_))
-        || service.spec.policy.is_strict()
+        || service.is_exclusive()
         || volumes::keeps(&view.cluster, key, spec, *slot, view.me()).is_some()
 }
 

@@ -34,7 +34,7 @@ impl LocalReplica {
         // Votes and data choose their replica themselves.
         let is_free = self.spec.as_ref().is_some_and(|spec| {
             spec.job.is_none()
-                && !spec.policy.is_strict()
+                && !(view.desired.services.get(&slot.service)).is_some_and(|one| one.is_exclusive())
                 && spec
                     .volumes
                     .iter()

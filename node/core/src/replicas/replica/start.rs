@@ -10,6 +10,7 @@ use crate::cluster::addresses;
 use crate::cluster::volumes::fences;
 use crate::io::{Running, RuntimeCommand, RuntimeEvent, Workload, WorkloadId};
 use crate::replicas::{outputs, volumes};
+use crate::services::electorate::{Ballot, Guard};
 use crate::services::rollout::Rollout;
 
 /// Milliseconds after which an unanswered start is repeated, since a restarted runtime may have lost it. It is also
@@ -130,6 +131,8 @@ impl LocalReplica {
             asked: around.now.mono,
         };
         self.claim.phase = Phase::Starting;
+        let service = around.view.desired.services.get(&self.claim.slot.service);
+        self.claim.has_begun = service.is_some_and(|one| one.begins_once() || one.is_sole_writer());
         // The wait is over, so its message is outdated. Keep one that explains a failure or a move.
         if self.failures == 0 && !self.claim.leaving {
             self.claim.message = None;
@@ -151,7 +154,13 @@ impl LocalReplica {
 
     /// The remaining time of its lease, if it needs one.
     fn lease_ms(&self, around: &Surroundings<'_>) -> Option<u64> {
-        let lease = fences::lease_of(&around.view.desired, &self.claim.slot)?;
+        let slot = &self.claim.slot;
+        let of_writer = || {
+            let service = around.view.desired.services.get(&slot.service)?;
+            let ballot = Ballot::of(around.view, &slot.service, service)?;
+            (ballot.guard != Guard::Owned).then(|| slot.clone())
+        };
+        let lease = fences::lease_of(&around.view.desired, slot).or_else(of_writer)?;
         let until = around.shared.votes.until(&lease);
         Some(until.saturating_sub(around.now.mono))
     }

@@ -7,6 +7,7 @@
 use dunlin_state::Now;
 use dunlin_state::desired::Service;
 use dunlin_state::model::{NodeId, Phase, RuntimeKind, SlotId};
+use dunlin_state::timetable::Timetable;
 
 use super::{LocalReplica, Stage, Surroundings};
 use crate::admission::image_refusal;
@@ -20,6 +21,7 @@ use crate::replicas::volumes::{Lack, writers};
 use crate::replicas::votes::Votes;
 use crate::services::depend::awaited_run;
 use crate::services::depend::{Gate, State};
+use crate::services::electorate::{self, Ballot, Jury};
 
 /// Milliseconds until a slot that may not run is rechecked.
 const VOTES_MS: u64 = 500;
@@ -47,6 +49,9 @@ const ENGINE_MS: u64 = 5_000;
 /// Milliseconds after which another attempt counts as over if it has a part's grant and its node reports no claim to
 /// the part. Abandoned attempts are withdrawn sooner than that.
 const SILENT_MS: u64 = 15_000;
+
+/// Milliseconds for which a scheduled run waits for the result of a lost node: longer than a reboot takes.
+const RESULT_PATIENCE_MS: u64 = 600_000;
 
 const NO_ENGINE: &str =
     "waits for the container engine: neither Docker nor Podman answers on this node";
@@ -320,11 +325,37 @@ impl LocalReplica {
             true => waits_for_confirmation(slot, policy.voters.len(), votes, view),
             false => None,
         });
-        if let Some(why) = why {
+        if let Some(why) = why.or_else(|| self.lacks_electorate(service, votes, view, now)) {
             return Some(Bar { why, urgent: true });
         }
         let why = view.isolation.bars(policy, runs, now.mono)?;
         Some(Bar { why, urgent: false })
+    }
+
+    /// Why the cluster's electorate does not let a scheduled run or a sole writer run now.
+    fn lacks_electorate(
+        &self,
+        service: &Service,
+        votes: &Votes,
+        view: &ClusterView,
+        now: Now,
+    ) -> Option<String> {
+        let slot = &self.claim.slot;
+        let runs = self.may_run();
+        if let Some(ballot) = Ballot::of(view, &slot.service, service) {
+            return votes
+                .writers
+                .bars(&ballot, &self.claim, runs, &votes.leases, now);
+        }
+        let needs_votes = service.begins_once() || service.is_sole_writer();
+        if !needs_votes || runs || self.claim.may_have_run() || slot.service.is_instance() {
+            return None;
+        }
+        if electorate::is_awaited(view) {
+            return Some("waits until the cluster has chosen its voters".to_owned());
+        }
+        let jury = Jury::of(view, &slot.service, service)?;
+        waits_for_confirmation(slot, jury.voters.len(), votes, view)
     }
 
     /// Why a part of a job that must never start twice can no longer start. Either it has started and its node will not
@@ -332,9 +363,23 @@ impl LocalReplica {
     pub(super) fn spent(&self, around: &Surroundings<'_>) -> Option<String> {
         let (view, parts) = (around.view, &around.shared.votes.parts);
         let slot = &self.claim.slot;
+        let service = view.desired.services.get(&slot.service)?;
+        let has_begun = self.claim.may_have_run() || parts.fate(slot) == Some(Fate::Begun);
+        if service.begins_once() && has_begun {
+            // Its node retries it as often as the job allows.
+            return None;
+        }
+        if Jury::of(view, &slot.service, service).is_some_and(|jury| jury.is_dissolved) {
+            let why = "may have begun on a host that was released or removed since, and it must never be started twice";
+            return Some(why.to_owned());
+        }
         let is_over = |by: Option<NodeId>, since: u64| {
-            let waits = around.now.mono.saturating_sub(since) < SILENT_MS;
-            !waits && !by.is_some_and(|node| may_report(node, slot, view))
+            let waited = around.now.mono.saturating_sub(since);
+            let is_given_up = |node| {
+                !view.cluster.health(node).holds_claims() && is_overdue(service, waited, around.now)
+            };
+            waited >= SILENT_MS
+                && !by.is_some_and(|node| may_report(node, slot, view) && !is_given_up(node))
         };
         let by = match parts.fate(slot)? {
             Fate::Mine => return None,
@@ -380,6 +425,15 @@ fn waits_for_confirmation(
     Some(format!(
         "it must never be started twice, and {given} of {voters} voters have given it to this node"
     ))
+}
+
+/// Whether a scheduled run stops waiting for the lost node that has begun it. It must not hold up the next instant.
+fn is_overdue(run: &Service, waited: u64, now: Now) -> bool {
+    let next = || {
+        let schedule = run.spec.job.as_ref()?.schedule.as_ref()?;
+        Timetable::of(schedule).ok()?.next_after(run.instant()?)
+    };
+    run.begins_once() && (waited >= RESULT_PATIENCE_MS || next().is_some_and(|at| at <= now.wall))
 }
 
 /// Whether another node holds the slot, or may come back and report how its replica ended.

@@ -4,7 +4,7 @@
 use dunlin_state::Now;
 use dunlin_state::model::{
     Cause, HeldVolume, Impediment, Lineage, MAX_VOLUMES, NodeId, ServiceSpec, SlotId, StandbyCopy,
-    Succession, VolumeId, YieldStage,
+    Succession, VolumeId, VolumeKind, YieldStage,
 };
 use dunlin_state::windows::in_words;
 
@@ -42,6 +42,7 @@ impl Volumes {
                     succeeds: None,
                     lineage: None,
                     impediment: None,
+                    is_written: false,
                 },
                 settled_at: 0,
                 written: false,
@@ -140,6 +141,7 @@ impl Volumes {
         own.held.lineage =
             copy.map(|copy| line.after(&copies::line_of(&view.cluster, copy), Some(copy.at)));
         own.held.used = true;
+        own.held.is_written = volume.kind() == VolumeKind::Anonymous;
         own.held.given = None;
         own.held.succeeds = None;
         own.held.backup = view.cluster.atlas().newest_backup(volume);
@@ -164,7 +166,7 @@ impl Volumes {
             return;
         }
         let (me, atlas) = (view.me(), view.cluster.atlas());
-        for volume in spec.volumes.iter().filter_map(|mount| mount.pinning(slot)) {
+        for volume in volumes::needed(&view.cluster, spec, slot) {
             let Some((_, held)) = atlas.home(&volume).filter(|(home, _)| *home == me) else {
                 continue;
             };

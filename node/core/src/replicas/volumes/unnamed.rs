@@ -1,6 +1,6 @@
 //! Anonymous volumes of a slot that returns to this node without their newest data, as in a failover after a move.
 //!
-//! Anonymous volumes have no standby copies. So the replica starts with this node's older copy, not an empty volume.
+//! Scratch space has no standby copies. So the replica starts with this node's older copy, not an empty volume.
 
 use dunlin_state::Now;
 use dunlin_state::model::{Cause, HeldVolume, Lineage, ServiceSpec, SlotId, VolumeKind};

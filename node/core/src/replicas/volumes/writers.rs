@@ -9,7 +9,7 @@ use dunlin_state::model::{
 
 use crate::cluster::ClusterView;
 use crate::cluster::volumes::awaited::AwaitedVolumes;
-use crate::cluster::volumes::continuity;
+use crate::cluster::volumes::{continuity, needed};
 
 /// The replicas with mounts that have run on this node, for as long as it holds their slots.
 ///
@@ -93,7 +93,7 @@ pub(in crate::replicas) fn superseded(
     spec: &ServiceSpec,
     view: &ClusterView,
 ) -> Option<String> {
-    let mut pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
+    let mut pinning = needed(&view.cluster, spec, slot);
     let elsewhere = pinning.find_map(|volume| {
         let (home, held) = view.cluster.atlas().home(&volume)?;
         let name = view.cluster.atlas().name(home)?;
@@ -106,7 +106,7 @@ pub(in crate::replicas) fn superseded(
 
 /// Why a replica may not start on the data here.
 pub(super) fn obstacle(slot: &SlotId, spec: &ServiceSpec, view: &ClusterView) -> Option<String> {
-    let mut pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
+    let mut pinning = needed(&view.cluster, spec, slot);
     let mut mounted = spec.volumes.iter().filter_map(|mount| mount.volume(slot));
     mounted
         .find(|volume| AwaitedVolumes::has(&view.desired, &view.cluster, volume))
@@ -122,7 +122,7 @@ pub(in crate::replicas) fn halted(
     spec: &ServiceSpec,
     view: &ClusterView,
 ) -> Option<(VolumeId, Impediment)> {
-    let mut pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
+    let mut pinning = needed(&view.cluster, spec, slot);
     pinning.find_map(|volume| {
         let held = view.cluster.atlas().held_by(&volume, view.me())?;
         Some((volume, held.reached(YieldStage::Halted)?))
@@ -131,7 +131,7 @@ pub(in crate::replicas) fn halted(
 
 fn leftover(slot: &SlotId, spec: &ServiceSpec, view: &ClusterView) -> Option<String> {
     let (atlas, me) = (view.cluster.atlas(), view.me());
-    let mut pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
+    let mut pinning = needed(&view.cluster, spec, slot);
     let volume = pinning.find(|volume| {
         let held = atlas.held_by(volume, me);
         held.is_some_and(|held| held.used && atlas.has_ended(volume, &held.lineage_on(me)))

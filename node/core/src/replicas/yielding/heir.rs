@@ -6,7 +6,7 @@ use dunlin_state::desired::Service;
 use dunlin_state::model::{HostFault, Impediment, NodeId, SlotId, Standby, VolumeId};
 
 use crate::cluster::liveness::NodeHealth;
-use crate::cluster::volumes::copied::setting;
+use crate::cluster::volumes::copied::asked_setting;
 use crate::cluster::volumes::{self, continuity, copies, fences, files};
 use crate::cluster::{ClusterView, voters};
 use crate::placement::{NodeView, Reason, Verdict, judge};
@@ -30,7 +30,8 @@ pub(super) fn find(
     let heir = volumes::best_standby(cluster, &Vec::from_iter(set.iter().cloned()))?;
     let (mut at, mut are_fresh) = (u64::MAX, true);
     for volume in set {
-        let (_, standby) = setting(desired, volume).filter(|(_, one)| one.is_automatic())?;
+        let (_, standby) =
+            asked_setting(cluster, desired, volume).filter(|(_, one)| one.is_automatic())?;
         let copy = copies::standby_on(cluster, heir, volume)?;
         at = at.min(copy.at);
         are_fresh &= impediment.since.saturating_sub(copy.at) <= standby.max_age();
@@ -77,7 +78,7 @@ fn would_start(
     let answering = voters
         .iter()
         .filter(|voter| cluster.health(**voter) == NodeHealth::Alive);
-    let mut pinning = spec.volumes.iter().filter_map(|mount| mount.pinning(slot));
+    let mut pinning = volumes::needed(cluster, spec, slot);
     // Once the heir has the slot, its own claim takes the room that the verdict would miss.
     let fits = register
         .report

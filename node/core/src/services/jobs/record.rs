@@ -13,6 +13,7 @@ use super::derive::{Runs, runs};
 use super::gangs::{Members, Step};
 use super::{BEGIN_WITHIN_MS, MAX_ACTIVE, MAX_ENDED, offline};
 use crate::cluster::ClusterView;
+use crate::services::electorate;
 
 /// Milliseconds between two records of missed runs in a row, so that they do not push the others out of the list.
 const MISSED_EVERY_MS: u64 = 3_600_000;
@@ -35,7 +36,8 @@ pub(crate) fn due(
     } = runs(service, wall, begun);
     let known = &service.jobs;
     // A site keeps its schedule without a link. A record made now would hide the runs that it reports on its return.
-    if offline::is_unheard(key, service, view) {
+    // The same holds for the other side of a partition.
+    if offline::is_unheard(key, service, view) || electorate::is_unheard(view, key, service) {
         active.retain(|id| !matches!(id, RunId::Instant(_)));
         replaced.clear();
     }
@@ -110,6 +112,7 @@ fn note_missed(
         || lapsed <= settled
         || !view.is_whole(now)
         || offline::is_unheard(key, service, view)
+        || electorate::is_unheard(view, key, service)
     {
         return None;
     }

@@ -94,8 +94,12 @@ pub const TOP_DUNLIN: Section = Section {
             "[standby copies](standby.md#standby-copies) of all volumes and folders that do not set their own, with the keys of a volume's `standby`",
         ),
         yes(
+            "protect",
+            "`false`: the project gets no [default copies and backups](volumes.md#default-copies-and-backups)",
+        ),
+        yes(
             "backup_before_update",
-            "`true`: each update [begins with a backup](../guides/backups.md#before-updates) of the project",
+            "`true`: each update [begins with a backup](../guides/backups.md#before-updates) of the project, and is refused if that fails",
         ),
     ],
 };

@@ -53,7 +53,10 @@ impl<'a> Places<'a> {
         let sources = self.users(project).filter(|user| !self.is_carried(*user));
         let sources = BTreeSet::from_iter(sources.map(|(_, mount)| mount.source.clone()));
         for whole in sources.iter().filter_map(|source| self.known(source)) {
-            self.mark(project, &whole);
+            let mut users = self.users(project).filter(|(_, mount)| whole.fits(mount));
+            let is_unseen = whole.is_unseen && !users.any(is_listed);
+            drop(users);
+            self.mark(project, &HostVolume { is_unseen, ..whole });
         }
     }
 
@@ -121,10 +124,7 @@ impl<'a> Places<'a> {
                 .users(project)
                 .filter(|(_, mount)| overlap(&mount.source, path));
             let users = Vec::from_iter(users.filter(|user| !self.is_carried(*user)));
-            let is_asked = users.iter().any(|(service, mount)| {
-                let mut paths = service.written.protected.iter();
-                paths.any(|inner| Path::new(&mount.target).starts_with(inner))
-            });
+            let is_asked = users.iter().copied().any(is_listed);
             let found = self.home_of(path, &users, homes).and_then(|home| {
                 let is_file = self
                     .kind(path, &users, home.here, is_asked)
@@ -156,7 +156,12 @@ impl<'a> Places<'a> {
                 let is_written = users.iter().any(|(_, mount)| !mount.read_only);
                 seeds.extend(self.seed(volume, path, origin, is_written, notes));
             }
-            self.mark(project, &HostVolume::new(path, is_file, origin));
+            let is_seen = self.facts.sees(path) && home.here || self.is_of_project(path);
+            let whole = HostVolume {
+                is_unseen: !is_seen && !is_asked && self.standby.is_none(),
+                ..HostVolume::new(path, is_file, origin)
+            };
+            self.mark(project, &whole);
         }
         seeds
     }
@@ -263,13 +268,17 @@ impl<'a> Places<'a> {
         let exact = || users.iter().filter(|(_, mount)| mount.source == path);
         let is_file = exact().any(|(_, mount)| is_meant_as_file(path, &mount.target));
         if !is_local && !self.is_of_project(path) {
-            // A project that asks for standby copies means all data, also where the caller cannot look.
+            // What a service writes is data, also where the caller cannot look.
             let is_new = self
                 .snapshot
                 .services
                 .iter()
                 .all(|known| !known.spec.mounts_part_of(path));
-            return (is_asked || is_new && self.standby.is_some()).then_some(is_file);
+            let is_protected = users
+                .iter()
+                .all(|(one, _)| one.spec.policy.protects != Some(false));
+            let is_data = self.standby.is_some() || is_written && is_protected;
+            return (is_asked || is_new && is_data).then_some(is_file);
         }
         match self.facts.at(path) {
             Some(OnDisk::File(_) | OnDisk::LargeFile) => Some(true),
@@ -451,6 +460,12 @@ pub(super) fn not_sent(service: &ServiceKey, path: &str) -> String {
 fn can_follow(service: &ProjectService) -> bool {
     let spec = &service.spec;
     has_one_host(service) && !spec.policy.is_preview && !spec.is_of_kubernetes()
+}
+
+/// Whether `x-dunlin.protect` lists the mount.
+fn is_listed((service, mount): User<'_>) -> bool {
+    let mut paths = service.written.protected.iter();
+    paths.any(|inner| Path::new(&mount.target).starts_with(inner))
 }
 
 fn is_single(mount: &VolumeMount) -> bool {

@@ -96,6 +96,7 @@ async fn page(reader: &Reader, mut screen: Deploy) -> Response {
     screen.backup_targets = targets
         .into_iter()
         .flat_map(|list| list.targets)
+        .filter(|target| !target.is_automatic)
         .map(|target| target.name)
         .collect();
     screen.is_from_git = from_git

@@ -24,6 +24,8 @@ pub(super) async fn show(
     let deleted = Volume {
         name: None,
         basis: None,
+        is_written: false,
+        is_watched: false,
         volume: id.clone(),
         used_by: Vec::new(),
         copies: Vec::new(),

@@ -63,6 +63,32 @@ impl Inner {
         Ok(())
     }
 
+    /// Records that the new anonymous volumes of a container that was just created have only the files of its image.
+    /// Without that record, those files count as data.
+    pub(super) async fn mark_filled(&self, workload: &Workload, image: &Image) {
+        let config = image.found.config.as_ref();
+        let places = config.and_then(|config| config.volumes.as_ref());
+        let of_image = places
+            .into_iter()
+            .flatten()
+            .map(|place| VolumeMount::anonymous(place));
+        let mounts = workload.spec.volumes.iter().cloned().chain(of_image);
+        let new: Vec<VolumeId> = mounts
+            .filter_map(|mount| mount.volume(&workload.id.slot))
+            .filter(|one| one.kind() == VolumeKind::Anonymous && !workload.volumes.contains(one))
+            .collect();
+        if new.is_empty() || !workload.spec.may_keep_anonymous() {
+            return;
+        }
+        let root = self.volumes.clone();
+        let marked = tokio::task::spawn_blocking(move || {
+            for volume in &new {
+                let _covered_by_another_mount = root.mark_filled(volume);
+            }
+        });
+        let _panicked = marked.await;
+    }
+
     async fn open_own(
         &self,
         engine: &Engine,

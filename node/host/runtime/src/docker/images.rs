@@ -161,6 +161,13 @@ impl DockerRuntime {
         images.poll(&engine, &with_tag(image), namespace).await
     }
 
+    pub(crate) async fn image_volumes(&self, image: &str, namespace: &str) -> Vec<String> {
+        match self.inner.client() {
+            Some(engine) => self.inner.images.volumes(&engine, image, namespace).await,
+            None => Vec::new(),
+        }
+    }
+
     pub(crate) async fn archs(&self, image: &str, namespace: &str) -> Vec<String> {
         match self.inner.client() {
             Some(engine) => self.inner.images.archs(&engine, image, namespace).await,

@@ -228,6 +228,7 @@ impl Inner {
             let error = match created.await {
                 Ok(created) => {
                     self.given_names.forget_attempt(&name).await;
+                    self.mark_filled(workload, image).await;
                     return Ok(created.id);
                 }
                 Err(error) => error,

@@ -157,6 +157,7 @@ impl Inner {
     /// Removes the engine volume of a deleted directory, if this node owns it. The engine refuses while a stopped
     /// container still refers to the volume.
     pub(super) async fn forget_volume(&self, volume: &VolumeId) {
+        self.volumes.forget_filling(volume);
         let Some(engine) = self.client() else {
             return;
         };

@@ -14,6 +14,9 @@ use super::{MANIFESTS, Registry, read, refusal, whole};
 
 const MAX_KEPT: usize = 1_024;
 
+/// The most volumes of an image that are listed.
+const MAX_VOLUMES: usize = 64;
+
 /// Limits for the entries of an index, and for the bytes of their architectures and digests.
 const MAX_PLATFORMS: usize = 64;
 const MAX_TEXT: usize = 160;
@@ -79,6 +82,31 @@ impl Registry {
         let manifest = Manifest { digest, archs };
         known.keep(manifest.clone());
         Ok(manifest)
+    }
+
+    /// The paths that an image declares as volumes. Those of its first platform stand for all.
+    pub(crate) async fn volumes(&self, digest: &str) -> Result<Vec<String>, TagError> {
+        let parse = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap_or_default();
+        let (_kind, bytes) = self.manifest(digest).await?;
+        let mut manifest = parse(&bytes);
+        let mut platforms = manifest["manifests"].as_array().into_iter().flatten();
+        let first = platforms.find(|one| one["platform"]["os"] == "linux");
+        if let Some(digest) = first.and_then(|one| one["digest"].as_str()) {
+            let (_kind, bytes) = self.manifest(digest).await?;
+            manifest = parse(&bytes);
+        }
+        let config = manifest["config"]["digest"].as_str();
+        let config = self
+            .config(config.ok_or("its answer is no manifest")?)
+            .await?;
+        let volumes = config["config"]["Volumes"]
+            .as_object()
+            .into_iter()
+            .flatten();
+        Ok(volumes
+            .map(|(path, _)| path.clone())
+            .take(MAX_VOLUMES)
+            .collect())
     }
 
     /// The configuration of an image. It is checked, because what it says is kept for all registries.

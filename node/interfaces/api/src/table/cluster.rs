@@ -109,6 +109,12 @@ macro_rules! cluster_rows { ($($before:tt)*) => { $crate::operations! { $($befor
         json(target String) -> ChangeResponse,
         by dunlin_members::names::accept, client accept_name;
 
+    /// Lets the other hosts go on with the schedules and the shared storage of nodes that do not answer, and that the
+    /// caller knows to be off.
+    ReleaseNodes: POST "/v1/released-nodes" in "nodes" needs Admin,
+        json(body ReleaseRequest) -> ChangeResponse,
+        by dunlin_members::release::release, client release_nodes;
+
     /// Dismisses the open risks of a removed node. Its keys and secrets stay valid.
     ForgetNode: DELETE "/v1/removed-nodes/{node}" in "nodes" needs Admin,
         json(target String) -> ChangeResponse,

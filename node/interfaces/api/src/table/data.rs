@@ -234,6 +234,11 @@ macro_rules! data_rows { ($($before:tt)*) => { $crate::operations! { $($before)*
             json(target String body BackupTargetRequest) -> BackupTargetAdded,
             by dunlin_data::operations::backups::update, client update_backup_target;
 
+        /// Gives the default copies and backups to the services from before them.
+        ProtectData: POST "/v1/protection" in "volumes" needs Admin,
+            json(body ProtectRequest) -> Protected,
+            by dunlin_data::operations::protect::protect, client protect_data;
+
         /// Sets the backups of all volumes that have no schedule of their own.
         ScheduleBackups: PUT "/v1/backup-schedule" in "backups" needs Admin,
             json(body DefaultBackups) -> ChangeResponse,

@@ -8,6 +8,7 @@ use dunlin_base::clock::wall_millis;
 use dunlin_base::{Answer, Failure};
 use dunlin_core::data::backups::{Catalog, Stored, awaited_moment};
 use dunlin_core::engine::Engine;
+use dunlin_core::services::backups::automatic::is_automatic;
 use dunlin_state::model::{Lineage, VolumeId, Wanted};
 use dunlin_state::windows::in_words;
 use futures::future::join_all;
@@ -142,6 +143,11 @@ impl Listing {
             }
         });
         let mut all = Self::default();
+        let unused = server
+            .engine
+            .ask(crate::targets::unused)
+            .await
+            .unwrap_or_default();
         for (name, read) in names.iter().zip(join_all(read).await) {
             match read {
                 Ok((found, skipped)) => {
@@ -160,6 +166,7 @@ impl Listing {
                         .extend(skipped.iter().map(|text| format!("{name}: {text}")));
                 }
                 Err(body) if target.is_some() => return Err(body),
+                Err(_away) if unused.contains(name) => {}
                 Err(body) => all.faults.push(format!("{name}: {}", body.message)),
             }
         }
@@ -286,7 +293,7 @@ impl Listing {
         let newest = set
             .first()
             .ok_or_else(|| self.absent(volume, if has_parts { "complete" } else { "such" }))?;
-        if let Some(fault) = self.faults.first() {
+        if let Some(fault) = self.fault_for(server, std::slice::from_ref(volume)).await? {
             let text = format!(
                 "a target that cannot be read may have a newer backup of volume {volume}: {fault}"
             );
@@ -298,6 +305,30 @@ impl Listing {
             return Err(Failure(failed(&text).with_hint(hint)));
         }
         Ok(set)
+    }
+
+    /// The first unreadable target that may have a newer backup of these volumes. Their nodes say whether an automatic
+    /// one has.
+    pub(crate) async fn fault_for(
+        &self,
+        server: &Data,
+        volumes: &[VolumeId],
+    ) -> Answer<Option<String>> {
+        let mut faults = self.faults.clone();
+        let volumes = volumes.to_vec();
+        let found = server.engine.ask(move |engine| {
+            let copies = engine.volumes().into_iter();
+            let own = copies.filter(|copy| copy.counts && volumes.contains(&copy.held.volume));
+            let last: Vec<String> = own
+                .filter_map(|copy| Some(copy.held.backup?.target))
+                .collect();
+            faults.retain(|fault| {
+                let (name, _) = fault.split_once(':').unwrap_or_default();
+                !is_automatic(engine.desired(), name) || last.iter().any(|one| one == name)
+            });
+            faults.into_iter().next()
+        });
+        Ok(found.await?)
     }
 
     fn absent(&self, volume: &VolumeId, kind: &str) -> Failure {

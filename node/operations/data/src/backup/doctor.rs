@@ -11,7 +11,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::names;
-use crate::targets::{Target, addresses};
+use crate::targets::{Target, addresses_of_users};
 
 /// Time for measuring volumes.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -28,7 +28,7 @@ fn warn(name: &str, detail: String, fix: String) -> Check {
 pub async fn checks(context: &Context) -> Vec<Check> {
     let vault = context.vault.clone();
     let found = context.engine.ask(move |engine| {
-        let targets = addresses(engine)
+        let targets = addresses_of_users(engine)
             .into_keys()
             .filter_map(|name| Target::open(&vault, &name).ok());
         let checks = targets.filter_map(|target| of_target(engine, &target));

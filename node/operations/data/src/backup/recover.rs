@@ -24,7 +24,7 @@ use dunlin_core::data::backups::finished::FinishedJobs;
 use dunlin_core::data::backups::holds::HeldSites;
 use dunlin_core::data::backups::recovery::{Lost, Recovery};
 use dunlin_state::desired::{Command, Desired, Setting, TrustCommand};
-use dunlin_state::model::{ImageRef, Mode, ServiceKey, Slot, SlotId, VolumeId};
+use dunlin_state::model::{ImageRef, Mode, ServiceKey, Slot, SlotId, VolumeId, VolumeKind};
 
 use tokio::io::AsyncWrite;
 use tokio::task::spawn_blocking;
@@ -58,6 +58,8 @@ struct Run<'a> {
     lacks: BTreeMap<VolumeId, String>,
     /// The volumes of sites that no target has. Their services run at the other sites.
     unsaved: BTreeSet<VolumeId>,
+    /// The anonymous volumes that held data.
+    anonymous: BTreeSet<VolumeId>,
     /// The settings that a dry run would have written.
     assumed: Vec<Setting>,
     until: Option<u64>,
@@ -104,7 +106,12 @@ pub(super) async fn recover(
     note(to, source::describe(&state, &own)).await;
     report.lacking.extend(listing.skipped.iter().cloned());
 
-    let needed = document.state.services.iter().flat_map(needed_by).collect();
+    let active = document.volumes.iter().flat_map(BTreeMap::keys);
+    let anonymous = active.filter(|volume| volume.kind() == VolumeKind::Anonymous);
+    let anonymous: BTreeSet<VolumeId> = anonymous.cloned().collect();
+    let services = document.state.services.iter();
+    let needed = services.flat_map(|saved| all_needed_by(saved, &anonymous));
+    let needed = needed.collect();
     let lost = Lost {
         state: &state,
         active: document.volumes.as_ref(),
@@ -123,6 +130,7 @@ pub(super) async fn recover(
         report,
         lacks: lacks.collect(),
         unsaved: volumes::unsaved(&document, &plan, &here),
+        anonymous,
         assumed: Vec::new(),
         until: recovery.until,
     };
@@ -132,7 +140,24 @@ pub(super) async fn recover(
     Ok(run.report)
 }
 
-/// The volumes without which a service must not start.
+/// The volumes without which a service must not start, given the anonymous volumes that held data.
+fn all_needed_by(saved: &SavedService, anonymous: &BTreeSet<VolumeId>) -> BTreeSet<VolumeId> {
+    let mut needed = needed_by(saved);
+    let own = anonymous.iter().filter(|volume| owns(saved, volume));
+    needed.extend(own.cloned());
+    needed
+}
+
+/// Whether the volume is an anonymous one of the service's replicas.
+fn owns(saved: &SavedService, volume: &VolumeId) -> bool {
+    volume.kind() == VolumeKind::Anonymous
+        && volume.namespace() == saved.service.namespace()
+        && (volume.replica()).is_some_and(|(name, slot)| {
+            name == saved.service.name() && slot < saved.replicas.max(1)
+        })
+}
+
+/// The volumes of its specification without which a service must not start.
 fn needed_by(saved: &SavedService) -> BTreeSet<VolumeId> {
     let slots = (0..saved.replicas.max(1)).filter(|_| {
         saved.spec.mode == Mode::Replicated
@@ -382,7 +407,8 @@ impl Run<'_> {
     ) -> Result<(), ErrorBody> {
         let (mut changes, mut holds) = (Vec::new(), Vec::new());
         for mut saved in services {
-            let (service, needed) = (saved.service.clone(), needed_by(&saved));
+            let service = saved.service.clone();
+            let needed = all_needed_by(&saved, &self.anonymous);
             let known = desired.services.get(&service);
             if let Some(known) = known
                 && (!present::compare(&saved, known, &mut self.report) || known.running)

@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::relay::{self, Request};
 use super::save::{due, lines_here, project_of, save_project};
 use super::{Listing, commands, continuity, mark, names, record, state, verify};
+use crate::operations::backups::keep_automatic;
 use crate::{Data, removed};
 
 /// Pause before each look for due work. A node that has just started may not know yet that another copy of its data
@@ -41,8 +42,20 @@ pub(crate) async fn follow(server: Data, stop: CancellationToken) {
 
 async fn back_up(server: &Data) {
     let (clock, mut retries) = (Clock::start(), BackupRetries::default());
+    let mut is_failing = false;
     loop {
         sleep(LOOK).await;
+        let kept = Box::pin(keep_automatic(server))
+            .await
+            .map_err(|failure| failure.0);
+        // The next look tries again, and only the first failure is reported.
+        if !std::mem::replace(&mut is_failing, kept.is_err()) && is_failing {
+            record(
+                server,
+                "this host gets a target for the default backups",
+                &kept,
+            );
+        }
         let due = server
             .engine
             .ask(|engine| engine.due_backups(wall_millis()))

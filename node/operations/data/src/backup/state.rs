@@ -16,9 +16,10 @@ use dunlin_base::clock::{background_period, wall_millis};
 use dunlin_core::data::backups::finished::FinishedJobs;
 use dunlin_core::data::backups::holds::HeldSites;
 use dunlin_core::data::backups::retained;
+use dunlin_core::data::is_dispensable;
 use dunlin_core::engine::Engine;
 use dunlin_core::liveness::NodeHealth;
-use dunlin_state::model::{KeepBackups, Lineage, VolumeId, VolumeKind};
+use dunlin_state::model::{KeepBackups, Lineage, VolumeId};
 use dunlin_trust::SealedFile;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -27,7 +28,7 @@ use super::catalog::{CLUSTER, active_lines, cluster_of};
 use super::{Listing, record};
 use crate::Data;
 use crate::saved_state::{fill, gather};
-use crate::targets::{addresses, random};
+use crate::targets::{addresses_of_users, random};
 use crate::volume::{failed, unanswered};
 
 /// The name of desired state in repositories. No volume can have it.
@@ -63,7 +64,7 @@ pub(super) struct Document {
     pub(super) state: SavedState,
     /// The cluster and the time, which a member could change in the snapshot.
     origin: Option<(String, u64)>,
-    /// The active line of each named volume.
+    /// The active line of each volume but scratch space.
     pub(super) volumes: Option<BTreeMap<VolumeId, Lineage>>,
     /// The address of each backup target.
     #[serde(default)]
@@ -78,14 +79,14 @@ pub(super) struct Document {
 
 fn look(engine: &Engine) -> Document {
     let mut volumes = active_lines(engine);
-    volumes.retain(|volume, _| volume.kind() != VolumeKind::Anonymous);
+    volumes.retain(|volume, _| !is_dispensable(engine, volume));
     Document {
         state: gather(engine),
         origin: None,
         finished: FinishedJobs::of(engine.desired()),
         held: HeldSites::of(engine),
         volumes: Some(volumes),
-        targets: addresses(engine),
+        targets: addresses_of_users(engine),
         records: Some(Records::of(
             engine.desired(),
             |node| dunlin_base::nodes::place(engine, node, &node.short()).name,
@@ -145,7 +146,7 @@ pub(super) async fn follow(server: &Data) {
         let closed = server.engine.ask(closures).await.ok();
         let mut before = server.engine.ask(nodes_before).await.unwrap_or(0);
         let reported = std::mem::take(&mut failing);
-        for target in server.backups.names().await.unwrap_or_default() {
+        for target in server.backups.names_of_users().await.unwrap_or_default() {
             let now = prepare(server, &target)
                 .await
                 .ok()

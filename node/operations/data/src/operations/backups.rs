@@ -27,6 +27,7 @@ use dunlin_state::model::VolumeId;
 use tokio::time::timeout;
 
 pub use self::guard::{check_deploy, check_start};
+pub(crate) use self::targets::keep_automatic;
 pub use self::targets::{add, rekey, remove, replace, schedule, targets, update};
 pub(crate) use self::updates::restore_on;
 pub use self::updates::{
@@ -207,6 +208,11 @@ pub async fn recover_from(context: &Data, call: Upload<op::Recover>) -> Answer<B
 /// Saves the desired state now. After a failure, the periodic save reports it and tries again.
 async fn save_state(context: &Data, target: &str) -> Option<String> {
     if context.engine.is_leaf().await {
+        return None;
+    }
+    // An automatic target ends with its cluster, so no recovery could read the state from it.
+    let of_users = context.backups.names_of_users().await.ok()?;
+    if !of_users.iter().any(|name| name == target) {
         return None;
     }
     match timeout(STATE, state::save(context, target)).await {

@@ -318,11 +318,14 @@ pub fn all(engine: &Engine) -> Vec<Volume> {
             .held
             .impediment
             .filter(|_| promote::cannot_move(&copy.held));
+        let is_watched = dunlin_core::data::defaults::is_watched(engine, &copy.held);
         let volume = copy.held.volume;
         let counts = copy.counts && history::active(engine, &volume).is_some();
         let entry = volumes.entry(volume.clone()).or_insert_with(|| Volume {
             name: short_name(engine, &volume),
             basis: None,
+            is_written: false,
+            is_watched: false,
             used_by: remove::users(engine, &volume),
             protection: None,
             standbys: standbys::of(engine, &volume),
@@ -330,6 +333,8 @@ pub fn all(engine: &Engine) -> Vec<Volume> {
             volume,
             copies: Vec::new(),
         });
+        entry.is_written |= counts && copy.held.is_written;
+        entry.is_watched |= counts && is_watched;
         entry.copies.push(VolumeCopy {
             node: copy.node,
             node_name: copy.name.clone(),
@@ -508,7 +513,7 @@ fn with_details(engine: &Engine, mut volume: Volume) -> Volume {
             is_copying: found.is_copying,
             pause_ms: found.pace.map(|(pause, _)| pause),
             every_ms: found.pace.map(|(_, every)| every),
-            backups: engine.backup_policy(&volume.volume).cloned(),
+            backups: engine.backup_policy(&volume.volume),
         });
     volume
 }
@@ -533,6 +538,8 @@ pub fn only_copied(engine: &Engine, held: &[Volume]) -> Vec<Volume> {
         .into_iter()
         .map(|volume| Volume {
             name: None,
+            is_written: volume.kind() == VolumeKind::Anonymous,
+            is_watched: false,
             basis: Some(basis::of(engine, volume)),
             volume: volume.clone(),
             used_by: remove::users(engine, volume),

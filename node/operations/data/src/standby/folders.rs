@@ -10,7 +10,7 @@ use std::path::Path;
 use dunlin_api::{ErrorBody, ErrorCode};
 use dunlin_base::handle::EngineHandle;
 use dunlin_core::data::moves::other_user;
-use dunlin_core::data::{active_on, has_standby};
+use dunlin_core::data::{active_on, asks_for_standby, has_standby};
 use dunlin_core::engine::Engine;
 use dunlin_core::{Together, path_of_files, path_of_volume};
 use dunlin_state::model::{NodeId, ServiceKey, VolumeId, VolumeKind};
@@ -156,7 +156,7 @@ pub(super) async fn check_volumes(
         let volumes = Vec::from_iter(
             plan.volumes
                 .iter()
-                .map(|one| (one.clone(), has_standby(engine, one))),
+                .map(|one| (one.clone(), asks_for_standby(engine, one))),
         );
         used.map_or(Ok(volumes), Err)
     });

@@ -196,6 +196,7 @@ pub(super) fn claim(service: ServiceKey, index: u32, message: Option<String>) ->
         failed_update: None,
         addresses: Vec::new(),
         updated_at_restart: None,
+        has_begun: false,
     }
 }
 

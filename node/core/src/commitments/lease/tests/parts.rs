@@ -106,6 +106,7 @@ impl Town {
         let begun = self.nodes[at].fate(&slot_at(60)) == Some(Fate::Begun);
         let wanted = self.holds.contains(&node).then(|| {
             let wanted = Wanted {
+                electorate: None,
                 deployed: 0,
                 voters: vec![id(0), id(1), id(2)],
                 begun,
@@ -128,6 +129,7 @@ impl Town {
         if self.nodes[at].fate(&slot_at(60)) == Some(Fate::Mine) {
             self.begun.push(node);
             let wanted = Wanted {
+                electorate: None,
                 deployed: 0,
                 voters: vec![id(0), id(1), id(2)],
                 begun: true,
@@ -218,7 +220,11 @@ fn a_voter_gives_nothing_that_it_does_not_know_to_be_open() {
         deployed: 0,
     };
     let by = Try { id: 1, round: 0 };
-    let ask = Message::Ask { part, by };
+    let ask = Message::Ask {
+        part,
+        by,
+        electorate: None,
+    };
     assert_eq!(parts.handle(id(3), ask.clone(), false, 0), []);
     assert_eq!(parts.take_unwritten(10), None);
     assert_eq!(parts.handle(id(3), ask, true, 0), []);

@@ -41,7 +41,16 @@ pub(super) fn beaten_by(
         .filter(|(node, _)| *node != me && view.cluster.health(*node) == NodeHealth::Alive)
         .filter(|(node, _)| view.cluster.is_trusted(*node))
         .filter(|(node, _)| !service.spec.placement.excludes(*node))
+        // No other node may continue a scheduled run that has begun here.
+        .filter(|(_, other)| {
+            !(service.begins_once() && held.claim.may_have_run()) || other.may_have_run()
+        })
         .find(|(node, other)| {
+            let is_begun_there =
+                service.begins_once() && other.may_have_run() && !held.claim.may_have_run();
+            if is_begun_there {
+                return true;
+            }
             let better = match elder_stays(service, [other, &held.claim]) {
                 true => (other.started_at, *node) < (held.claim.started_at, me),
                 false => prevails((node, other), (&me, &held.claim)),

@@ -14,6 +14,8 @@ use super::Images;
 use super::registry::{self, ASK, Refusal};
 use crate::registry::{Access, Registry};
 
+const ASK_FOR_VOLUMES: Duration = Duration::from_secs(5);
+
 impl Images {
     /// For repeated questions: the daemon asks, and the engine only if that fails.
     pub(super) async fn poll(
@@ -96,6 +98,33 @@ impl Images {
         };
         let answer = timeout(patience, asked).await;
         answer.map_err(|_elapsed| Refusal::silence())?
+    }
+
+    /// The paths that an image declares as volumes, from the engine or else from its registry. Empty if neither says so
+    /// in time: only the placement of a first replica depends on the answer.
+    pub(super) async fn volumes(
+        &self,
+        engine: &Engine,
+        image: &str,
+        namespace: &str,
+    ) -> Vec<String> {
+        if let Ok(Some(here)) = self.find(engine, image).await {
+            let config = here.found.config;
+            return config.and_then(|config| config.volumes).unwrap_or_default();
+        }
+        let parts = ImageRef::new(image);
+        let Some(digest) = parts.digest.filter(|_| parts.local_id().is_none()) else {
+            return Vec::new();
+        };
+        let asked = async {
+            let access = self.access(engine, image, namespace).await;
+            if access.is_indirect {
+                return None;
+            }
+            Registry::of(image, access).await.volumes(digest).await.ok()
+        };
+        let answer = timeout(ASK_FOR_VOLUMES, Box::pin(asked)).await;
+        answer.ok().flatten().unwrap_or_default()
     }
 
     async fn ask_directly(&self, image: &str, access: Access) -> Result<Manifest, TagError> {

@@ -13,7 +13,7 @@ use dunlin_core::engine::Engine;
 use dunlin_state::model::{INSTANCE_MARK, Lineage, ServiceKey, Slot, SlotId, VolumeId};
 use tokio::io::AsyncWrite;
 
-use super::{Run, needed_by};
+use super::{Run, all_needed_by, needed_by};
 use crate::backup::restore::restore;
 use crate::backup::state::Document;
 use crate::backup::{names, note, patiently};
@@ -206,7 +206,7 @@ impl Run<'_> {
         let users_of = |is_meant: &dyn Fn(&VolumeId) -> bool| -> Vec<_> {
             let users = services.iter();
             users
-                .filter(|saved| needed_by(saved).iter().any(is_meant))
+                .filter(|saved| all_needed_by(saved, &self.anonymous).iter().any(is_meant))
                 .map(|saved| (saved.service.clone(), without_nodes(saved.spec.clone())))
                 .collect()
         };

@@ -27,7 +27,7 @@ pub async fn check_deploy(
     adoptions: &[Adoption],
 ) -> Result<(), Failure> {
     check_no_restore(context, commands).await?;
-    let names = context.backups.names().await.map_err(Failure)?;
+    let names = context.backups.names_of_users().await.map_err(Failure)?;
     let existing = match names.is_empty() {
         true => Vec::new(),
         false => context.engine.ask(Engine::volumes).await?,
@@ -62,8 +62,9 @@ pub async fn check_deploy(
             .iter()
             .all(|newer| newer.volume != backup.volume || newer.written < backup.at)
     });
+    // An automatic target ends with its cluster, so the volume of such a backup was removed on purpose.
     let backups = backups
-        .filter(|backup| would_be_empty(&backup.volume))
+        .filter(|backup| would_be_empty(&backup.volume) && names.contains(&backup.target))
         .map(|backup| (backup.volume, backup.target, backup.at));
     Ok(check_no_backup(created, backups, &found.faults)?)
 }

@@ -12,7 +12,9 @@ use dunlin_api::{
 };
 use dunlin_backup::{Access, Address, Fault, Repository, new_passphrase};
 use dunlin_base::{Answer, Call, Caller, Failure, nodes};
-use dunlin_core::services::backups::{ADDED_LABEL, REPLACED_LABEL, UNCONFIRMED_LABEL};
+use dunlin_core::data::{defaults, node_name};
+use dunlin_core::engine::Engine;
+use dunlin_core::services::backups::{ADDED_LABEL, REPLACED_LABEL, UNCONFIRMED_LABEL, automatic};
 use dunlin_state::desired::{Command, Leftovers};
 use dunlin_state::model::{BACKUP_TARGETS, ItemKind, NodeId};
 
@@ -46,6 +48,7 @@ pub async fn targets(context: &Data, _call: Call<op::BackupTargets>) -> Answer<B
                 .settings
                 .backups()
                 .filter(|(policy, _)| policy.to.as_ref() == Some(&name));
+            let is_automatic = automatic::is_automatic(engine.desired(), &name);
             BackupTarget {
                 schedule: policy.map(|(policy, _)| {
                     format!("{} ({})", policy.schedule.cron, policy.schedule.timezone)
@@ -58,6 +61,7 @@ pub async fn targets(context: &Data, _call: Call<op::BackupTargets>) -> Answer<B
                     && (engine.is_leaf() || engine.desired().trust.settings.is_tight()),
                 node,
                 fault,
+                is_automatic,
             }
         });
         targets.collect()
@@ -124,6 +128,52 @@ pub async fn add(context: &Data, call: Call<op::AddBackupTarget>) -> Answer<Back
         read_only,
         backups,
     })
+}
+
+/// Creates an automatic target on a host. Returns its name, which no earlier repository there has had.
+pub(crate) async fn add_automatic(context: &Data, host: NodeId) -> Answer<String> {
+    let of_host = context
+        .engine
+        .ask(move |engine| node_name(engine, host))
+        .await?;
+    let plain = of_host
+        .chars()
+        .filter(|c| c.is_ascii_alphanumeric() || *c == '-');
+    let plain: String = plain.take(32).collect();
+    let unique = data_encoding::HEXLOWER.encode(&random::<2>()?);
+    let name = format!("on-{}-{unique}", plain.to_lowercase());
+    may_store(context, &name).await?;
+    let passphrase = new_passphrase().map_err(|error| internal(&error))?;
+    let access = Access {
+        passphrase: passphrase.clone(),
+        ..Access::default()
+    };
+    let mut target = Target::new(&name, &Address::Node(of_host), Some(host), access);
+    target.access.passphrase = create_new(context, &target).await?;
+    target.sealed_only = true;
+    let storing = Storing::Automatic(host);
+    store(context, &daemon(context), &target, &passphrase, storing).await?;
+    Ok(name)
+}
+
+fn daemon(context: &Data) -> Caller {
+    Caller::local(format!("dunlin on {}", context.name))
+}
+
+/// Creates the automatic target that this host lacks, and removes those whose hosts are gone.
+pub(crate) async fn keep_automatic(context: &Data) -> Answer<()> {
+    let due = context.engine.ask(|engine| {
+        let abandoned = defaults::abandoned_targets(engine);
+        (defaults::lacks_target(engine, wall_millis()), abandoned)
+    });
+    let (is_lacking, abandoned) = due.await?;
+    for name in abandoned {
+        forget(context, &daemon(context), &name).await?;
+    }
+    if is_lacking {
+        add_automatic(context, context.node).await?;
+    }
+    Ok(())
 }
 
 /// Replaces the credentials of a target. It never creates a repository, and the stored key opens no other.
@@ -218,7 +268,10 @@ pub async fn schedule(context: &Data, call: Call<op::ScheduleBackups>) -> Answer
             return Err(Failure(unknown(target)));
         }
     }
-    if default_policy(context).await? == policy {
+    // Even without an earlier schedule, `off` has to end the default backups.
+    let is_off = |engine: &Engine| engine.desired().trust.settings.refuses_backups();
+    let is_said = policy.is_some() || context.engine.ask(is_off).await?;
+    if is_said && default_policy(context).await? == policy {
         return Ok(ChangeResponse { changed: false });
     }
     let setting = Setting::Backups(policy.map(Box::new), wall_millis());
@@ -365,6 +418,8 @@ async fn create_new(context: &Data, target: &Target) -> Answer<String> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Storing<'a> {
     New,
+    /// New, and on this host without a user's command.
+    Automatic(NodeId),
     SameRepository,
     /// The same repository, and the caller has shown its passphrase.
     Confirmed,
@@ -386,12 +441,8 @@ async fn store(
     );
     let asked = shared.clone();
     let known = context.engine.ask(move |engine| {
-        let labels = engine
-            .desired()
-            .items
-            .secrets
-            .get(&asked)
-            .map(|known| known.labels.clone());
+        let known = engine.desired().items.secrets.get(&asked);
+        let labels = known.map(|known| known.labels.clone());
         (engine.secret_recipients(&asked), labels)
     });
     let (members, labels) = known.await?;
@@ -405,6 +456,9 @@ async fn store(
         .and_then(|key| key.earlier);
     match storing {
         Storing::New => earlier = None,
+        Storing::Automatic(host) => {
+            labels.insert(automatic::LABEL.to_owned(), host.to_string());
+        }
         Storing::SameRepository => {}
         Storing::Confirmed => drop(labels.remove(UNCONFIRMED_LABEL)),
         Storing::OtherRepository(address, passphrase) => {
@@ -428,7 +482,7 @@ async fn store(
             shared,
             serde_json::to_vec(target),
             members,
-            Some(storing != Storing::New),
+            Some(!matches!(storing, Storing::New | Storing::Automatic(_))),
         ),
         (own, serde_json::to_vec(&recovery), BTreeSet::new(), None),
     ];
@@ -511,10 +565,13 @@ fn with_passphrase(fault: &Fault, is_new: bool) -> Failure {
 }
 
 pub async fn remove(context: &Data, call: Call<op::RemoveBackupTarget>) -> Answer<ChangeResponse> {
-    let (caller, name) = (call.caller, call.target);
+    forget(context, &call.caller, &call.target).await
+}
+
+async fn forget(context: &Data, caller: &Caller, name: &str) -> Answer<ChangeResponse> {
     let secrets = [
-        key(&name).map_err(Failure)?,
-        recovery_secret(&name).map_err(Failure)?,
+        key(name).map_err(Failure)?,
+        recovery_secret(name).map_err(Failure)?,
     ];
     let commands = context.engine.ask(move |engine| {
         let known = secrets
@@ -527,9 +584,9 @@ pub async fn remove(context: &Data, call: Call<op::RemoveBackupTarget>) -> Answe
     });
     let commands = commands.await?;
     if commands.is_empty() {
-        return Err(Failure(unknown(&name)));
+        return Err(Failure(unknown(name)));
     }
     Ok(ChangeResponse {
-        changed: context.engine.propose(&caller, commands).await?,
+        changed: context.engine.propose(caller, commands).await?,
     })
 }

@@ -11,6 +11,7 @@ use dunlin_base::streams::frames::Frames;
 use dunlin_base::streams::{BackupReason, BackupRequest, Destination, Restore, StreamRequest};
 use dunlin_base::{Answer, Caller, Failure};
 use dunlin_core::data::backups::volumes_of;
+use dunlin_core::data::defaults::{self, Shelter, Unsheltered};
 use dunlin_core::data::history;
 use dunlin_core::engine::Engine;
 use dunlin_state::model::{ProjectKey, VolumeId};
@@ -36,11 +37,82 @@ impl Safeguard for Data {
     ) -> BoxFuture<'a, Result<(), ErrorBody>> {
         Box::pin(async move {
             // The project's file has asked for the backup, so its deployer needs no right to the data.
-            save(self, project, &Caller::local(author)).await.map_err(|Failure(body)| {
+            save(self, project, None, &Caller::local(author)).await.map_err(|Failure(body)| {
 let text = format!("{project} is not updated, because the backup before the update has failed: {}", body.message);
 ErrorBody::new(ErrorCode::Refused, text).with_hint("remove the cause, or 'backup_before_update' from the file") })
         })
     }
+
+    fn try_to_back_up<'a>(
+        &'a self,
+        project: &'a ProjectKey,
+        author: String,
+    ) -> BoxFuture<'a, String> {
+        Box::pin(async move {
+            let saved = save_by_default(self, project, &Caller::local(author)).await;
+            saved.unwrap_or_else(|Failure(body)| {
+                let text = format!("{project} is updated without a backup: {}", body.message);
+                // Nobody reads the answer to an automatic update.
+                self.events.note(self.node, true, text.clone());
+                format!("warning: {text}")
+            })
+        })
+    }
+}
+
+/// Saves as much of a project as the defaults cover. Returns what the user should know.
+async fn save_by_default(context: &Data, project: &ProjectKey, caller: &Caller) -> Answer<String> {
+    let asked = project.clone();
+    let found = context.engine.ask(move |engine| {
+        let volumes = volumes_of(engine, &asked).into_iter();
+        let each = volumes.map(|volume| (defaults::shelter(engine, &volume), volume));
+        each.collect::<Vec<_>>()
+    });
+    let mut shelter = None;
+    let mut covered = BTreeSet::new();
+    let mut left_out = Vec::new();
+    for (found, volume) in found.await? {
+        match found {
+            Ok(place) => {
+                shelter.get_or_insert(place);
+                covered.insert(volume);
+            }
+            Err(Unsheltered::Disposable) => {}
+            Err(why) => left_out.push((volume, why)),
+        }
+    }
+    let target = match shelter {
+        Some(Shelter::Target(name)) => name,
+        Some(Shelter::Host(host)) => super::targets::add_automatic(context, host).await?,
+        None => {
+            return Err(bad(left_out
+                .pop()
+                .map_or(Unsheltered::NoTarget, |(_, why)| why)));
+        }
+    };
+    save(
+        context,
+        project,
+        Some(Part {
+            covered,
+            target: &target,
+        }),
+        caller,
+    )
+    .await?;
+    let back = format!("`dunlin rollback {} --data`", project.namespace);
+    Ok(match left_out.first() {
+        None => format!("{project} is saved to {target} first; {back} brings that data back"),
+        Some((volume, why)) => {
+            format!("warning: {project} is saved to {target} first, but not {volume}: {why}")
+        }
+    })
+}
+
+/// Some volumes of a project, and where they go.
+struct Part<'a> {
+    covered: BTreeSet<VolumeId>,
+    target: &'a str,
 }
 
 async fn perform(
@@ -58,15 +130,22 @@ async fn perform(
     frames.output(to, LONGEST).await
 }
 
-async fn save(context: &Data, project: &ProjectKey, caller: &Caller) -> Answer<()> {
+async fn save(
+    context: &Data,
+    project: &ProjectKey,
+    part: Option<Part<'_>>,
+    caller: &Caller,
+) -> Answer<()> {
     let asked = project.clone();
+    let (only, named) = part.map(|part| (part.covered, part.target)).unzip();
     let found = context.engine.ask(move |engine| {
         let own =
             engine.desired().services.iter().filter(|(key, service)| {
                 service.jobs.run.is_none() && asked.has(key, &service.spec)
             });
         let revisions = Vec::from_iter(own.map(|(_, service)| short(&service.revision)));
-        let located = volumes_of(engine, &asked).into_iter().map(|volume| {
+        let volumes = only.unwrap_or_else(|| volumes_of(engine, &asked));
+        let located = volumes.into_iter().map(|volume| {
             let to = source(engine, &volume, &VolumeTarget::default())?;
             Ok((volume, to))
         });
@@ -82,8 +161,11 @@ async fn save(context: &Data, project: &ProjectKey, caller: &Caller) -> Answer<(
         }
         let request = BackupRequest::Save {
             volume,
-            target: context.backups.target_of(&all).await?,
-            whole: true,
+            target: match named {
+                Some(name) => name.to_owned(),
+                None => context.backups.target_of(&all).await?,
+            },
+            whole: named.is_none(),
             reason: BackupReason::Update(revisions.clone()),
         };
         let set: WithSet<Backup> =
@@ -164,16 +246,17 @@ async fn newest(
     fits: impl Fn(&Backup) -> bool,
 ) -> Answer<(Vec<Backup>, Vec<Backup>)> {
     let (listing, asked) = (Listing::read(context, None).await?, project.clone());
-    if let Some(fault) = listing.faults.first() {
+    let mut volumes = context
+        .engine
+        .ask(move |engine| volumes_of(engine, &asked))
+        .await?;
+    let all: Vec<VolumeId> = volumes.iter().cloned().collect();
+    if let Some(fault) = listing.fault_for(context, &all).await? {
         return Err(Failure::new(
             ErrorCode::Refused,
             format!("a target that cannot be read may have the backup: {fault}"),
         ));
     }
-    let mut volumes = context
-        .engine
-        .ask(move |engine| volumes_of(engine, &asked))
-        .await?;
     let mut found = listing.backups;
     found.retain(|backup| {
         volumes.contains(&backup.volume)

@@ -26,7 +26,7 @@ struct Remote {
     /// Its addresses to which the direct path works.
     reached: BTreeMap<Segment, Ipv4Addr>,
     fate: Fate,
-    /// Whether it has standby copies. No copy would get what it is sent while a daemon is down.
+    /// Whether it asks for standby copies. No copy would get what it is sent while a daemon is down.
     is_copied: bool,
 }
 
