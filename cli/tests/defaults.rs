@@ -191,7 +191,7 @@ fn writer(shared: &Path) -> String {
 services:
   db:
     command: [sh, -c, 'echo $$DUNLIN_NODE >> {shared}/starts; exec sleep 1000']
-    volumes: [{{type: bind, source: {shared}, target: /data, x-dunlin: {{allow_empty: true}}}}]
+    volumes: [{{type: bind, source: {shared}, target: /data, x-dunlin: {{shared: true}}}}]
     x-dunlin: {{runtime: process}}"
     )
 }
