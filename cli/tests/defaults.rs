@@ -234,7 +234,7 @@ services:
     until("a run", || runs() > 0);
 
     two.end();
-    until("the loss", || one.ask(&["nodes"]).text.contains("gone"));
+    until("the loss", || one.ask(&["nodes"]).text.contains(" down "));
     let before = runs();
     until("runs on the first host alone", || runs() > before + 1);
     two.restart(|_| {}, &[]);

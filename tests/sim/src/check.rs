@@ -326,7 +326,9 @@ fn reason(
     if !wanted || outdated {
         return Reason::Spec;
     }
-    if service.spec.policy.is_strict() {
+    // Of two hosts, the one with a sole writer goes on without votes.
+    let has_voters = world.hosts.iter().filter(|host| !host.is_absent).count() > 2;
+    if service.spec.policy.is_strict() || service.is_sole_writer() && has_voters {
         // Whether the node had the lease votes is not visible from outside.
         return Reason::Spec;
     }
