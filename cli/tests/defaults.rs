@@ -38,6 +38,16 @@ impl Pair {
     }
 }
 
+/// Hosts take no default copies if less than a fifth of their disk is free.
+fn lacks_room() -> bool {
+    let disk = rustix::fs::statvfs(std::env::temp_dir()).expect("the disk's figures");
+    let is_full = 3 * disk.f_bavail < disk.f_blocks - disk.f_bfree;
+    if is_full {
+        eprintln!("skipped: needs a quarter of the disk with temporary files");
+    }
+    is_full
+}
+
 fn findings(daemon: &Daemon, rule: &str) -> Vec<Finding> {
     let status = daemon.ask(&["--json", "status"]).text;
     let status: ClusterStatus = serde_json::from_str(&status).expect("a status");
@@ -76,6 +86,9 @@ fn read(file: impl AsRef<Path>) -> String {
 
 #[test]
 fn what_a_service_writes_to_an_anonymous_volume_outlasts_its_host() {
+    if lacks_room() {
+        return;
+    }
     let Pair { mut one, two } = Pair::running(&format!(
         "services: {{db: {{{IDLE}, volumes: [/data, /unused]}}}}"
     ));
@@ -101,6 +114,9 @@ fn what_a_service_writes_to_an_anonymous_volume_outlasts_its_host() {
 
 #[test]
 fn scratch_space_gets_no_copy() {
+    if lacks_room() {
+        return;
+    }
     let Pair { one, two } = Pair::running(&format!(
         "
 services:
@@ -119,6 +135,9 @@ services:
 
 #[test]
 fn the_deploy_names_anonymous_data_and_the_copies_of_a_new_project() {
+    if lacks_room() {
+        return;
+    }
     let Pair { one, two: _two } = Pair::with_role("admin");
     let file = format!(
         "services: {{db: {{{IDLE}, volumes: [/data, 'files:/files']}}}}\nvolumes: {{files: {{}}}}"
@@ -131,6 +150,9 @@ fn the_deploy_names_anonymous_data_and_the_copies_of_a_new_project() {
 
 #[test]
 fn data_without_a_second_copy_and_alerts_without_a_receiver_are_said_plainly() {
+    if lacks_room() {
+        return;
+    }
     let one = Daemon::start("n1", &[]);
     let file =
         format!("services: {{db: {{{IDLE}, volumes: ['data:/data']}}}}\nvolumes: {{data: {{}}}}");
@@ -164,6 +186,9 @@ fn data_without_a_second_copy_and_alerts_without_a_receiver_are_said_plainly() {
 
 #[test]
 fn one_key_turns_the_defaults_off() {
+    if lacks_room() {
+        return;
+    }
     let file = |top: &str| {
         format!(
             "{top}\nservices: {{db: {{{IDLE}, volumes: ['data:/data']}}}}\nvolumes: {{data: {{}}}}"
@@ -231,22 +256,40 @@ services:
     );
     let runs = || read(&log).lines().count();
     let Pair { mut one, mut two } = Pair::running(&file);
+    let is_held = |daemon: &Daemon| !findings(daemon, "held-back").is_empty();
+    let goes_on = |daemon: &Daemon| {
+        until("the loss", || {
+            daemon.ask(&["nodes"]).text.contains(" down ")
+        });
+        let before = runs();
+        until("runs or an alert", || {
+            runs() > before + 1 || is_held(daemon)
+        });
+        !is_held(daemon)
+    };
     until("a run", || runs() > 0);
 
+    // Neither host has data, so the schedule may belong to either.
     two.end();
-    until("the loss", || one.ask(&["nodes"]).text.contains(" down "));
-    let before = runs();
-    until("runs on the first host alone", || runs() > before + 1);
+    let is_of_first = goes_on(&one);
     two.restart(|_| {}, &[]);
     until("both hosts", || one.sees(2) && two.sees(2));
-
     one.end();
-    until("the alert", || !findings(&two, "held-back").is_empty());
+    assert_ne!(goes_on(&two), is_of_first);
+
+    if !is_of_first {
+        one.restart(|_| {}, &[]);
+        until("both hosts", || one.sees(2) && two.sees(2));
+        two.end();
+        assert!(!goes_on(&one));
+    }
+    let away = if is_of_first { "n1" } else { "n2" };
+    let other = if is_of_first { &two } else { &one };
     let before = runs();
     until("the release", || {
-        two.ask(&["node", "release", "n1"]).code == Some(0)
+        other.ask(&["node", "release", away]).code == Some(0)
     });
-    until("runs on the second host", || runs() > before + 1);
+    until("runs on the other host", || runs() > before + 1);
     let log = read(&log);
     let mut instants: Vec<&str> = log.lines().collect();
     instants.sort_unstable();

@@ -148,8 +148,13 @@ fn folders_and_files_are_restored_rolled_back_and_recovered() {
     disks.add_target(&one);
     run(&one, "backup schedule nightly").expect(0, &[]);
     let said = disks.deploy(&one, "n1/shop", &shop()).expect(0, &[]).text;
-    assert!(!said.contains("risk:"), "{said}");
+    assert!(
+        said.contains("`dunlin backup run shop` saves it now"),
+        "{said}"
+    );
+    assert!(!said.contains("leave out"), "{said}");
     run(&one, "backup run shop").expect(0, &["shop/rows is in", "shop/app.db is in"]);
+    run(&one, "status").expect(0, &["No incident, but 1 open risk", "Alerts reach nobody"]);
 
     disks.set_data("n1", "second");
     run(&one, "stop shop").expect(0, &[]);

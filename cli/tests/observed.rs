@@ -160,7 +160,7 @@ fn a_manual_run_makes_up_for_a_failed_migration() {
     project
         .node
         .ask(&["status"])
-        .expect(0, &["Nothing is wrong"]);
+        .expect(0, &["No incident, but 1 open risk", "Alerts reach nobody"]);
     deploy().expect(0, &[]);
     assert_eq!(fs::read_to_string(rows).expect("the rows"), "row\n");
 }

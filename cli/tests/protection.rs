@@ -61,7 +61,7 @@ volumes:
   own: {{{agent}}}"
         )
     };
-    let places = [&folder, "default/anonymous.var.cache@db.0", "default/p_own"];
+    let places = [&folder, "default/p_own"];
     let said = one.deploy(&file(["", ""]), &[]).expect(0, &places).text;
     assert!(said.contains("risk: nightly backups"), "{said}");
     let listed = risks(&one, "unsaved-data");
@@ -74,18 +74,20 @@ volumes:
         "{listed}"
     );
 
-    one.deploy(&file(["/var/lib, /var/cach", ""]), &[])
-        .expect(0, &[]);
+    one.deploy(&file(["/var/li", ""]), &[])
+        .expect(0, &[&folder]);
+    one.deploy(&file(["/var/lib", ""]), &[]).expect(0, &[]);
     let listed = risks(&one, "unsaved-data");
     assert!(
-        !listed.contains(&folder) && listed.contains("var.cache"),
+        !listed.contains(&folder) && listed.contains("p_own"),
         "{listed}"
     );
     let scheduled = "x-dunlin: {backup: {schedule: '0 3 * * *'}}";
     one.deploy(&file(["/var", scheduled]), &[]).expect(0, &[]);
-    one.ask(&["status"]).expect(0, &["Nothing is wrong"]);
     let saved = one.ask(&["backup", "run", "default"]).expect(0, &[]).text;
     assert!(!saved.contains(&folder), "{saved}");
+    one.ask(&["status"])
+        .expect(0, &["No incident, but 1 open risk", "Alerts reach nobody"]);
     one.deploy(&file(["cache", ""]), &[])
         .expect(2, &["not an absolute path"]);
 }
@@ -100,19 +102,24 @@ fn a_service_that_has_started_with_an_empty_anonymous_volume_can_go_back_to_its_
     )
     .expect(0, &[]);
     let rows = one.directory.join("volumes").join(volume).join("rows");
-    fs::write(&rows, "order").expect("it is written");
     one.ask(&["uncordon", "n2"]).expect(0, &[]);
-    until("n2 to know of the data", || {
-        two.ask(&["volume", "ls"]).text.contains("anonymous")
+    until("n2 to know of the volume", || {
+        let nodes = two.ask(&["nodes"]).text;
+        two.ask(&["volume", "ls"]).text.contains("anonymous") && !nodes.contains("cordoned")
     });
+    // The replica outlives its daemon, so no node hears of its first write.
     one.end();
-    let promote = format!("volume promote {volume} --node n1 --force");
-    until("the risk", || {
-        risks(&two, "started-empty").contains(&promote)
+    fs::write(&rows, "order").expect("it is written");
+    until("the start on n2", || {
+        two.ask(&["ps", "--node", "n2"]).text.contains("ready")
     });
 
     one.restart(|_| {}, &[]);
     until("n1 to be back", || one.sees(2) && two.sees(2));
+    let promote = format!("volume promote {volume} --node n1 --force");
+    until("the risk", || {
+        risks(&two, "started-empty").contains(&promote)
+    });
     two.ask(&["stop", "db"]).expect(0, &[]);
     two.ask(&Vec::from_iter(promote.split(' '))).expect(0, &[]);
     two.ask(&["start", "db"]).expect(0, &[]);
@@ -137,7 +144,7 @@ fn a_named_volume_takes_the_place_and_the_data_of_an_anonymous_one() {
         "order",
     )
     .expect("it is written");
-    until("the risk", || risks(&one, "unsaved-data").contains(old));
+    until("the risk", || risks(&one, "one-copy").contains(old));
     let advice = format!("dunlin volume export {old} | dunlin volume import {new}");
     one.deploy(&file("data:/data"), &[]).expect(6, &[&advice]);
 
@@ -150,7 +157,7 @@ fn a_named_volume_takes_the_place_and_the_data_of_an_anonymous_one() {
         .expect(0, &[]);
     one.deploy(&file("data:/data"), &["--accept", "other-data"])
         .expect(0, &[]);
-    assert_eq!(risks(&one, "unsaved-data"), "");
+    assert!(!risks(&one, "one-copy").contains(old));
 
     // The old volume neither moves along nor holds the service back.
     one.ask(&["uncordon", "n2"]).expect(0, &[]);
@@ -317,7 +324,7 @@ fn blog(place: &Path) -> Daemon {
     let service = format!("{{{IDLE}, volumes: ['db:/data']}}");
     let file = format!("services: {{php: {service}, cron: {service}}}\nvolumes: {{db: {{}}}}");
     fs::write(place.join("compose.yaml"), file).expect("it is written");
-    deploy_as(&one, "blog", place).expect(0, &["risk: there is no backup of blog/blog_db"]);
+    deploy_as(&one, "blog", place).expect(0, &["risk: there is no second copy of blog/blog_db"]);
     let uploads = one.directory.join("volumes/blog/blog_db/uploads");
     fs::create_dir(&uploads).expect("it is made");
     fs::write(uploads.join("photo"), "first").expect("it is written");

@@ -71,7 +71,7 @@ pub enum VolumeCommand {
     Move(MoveArgs),
     /// Continue with a standby copy of a volume after its node is lost
     Promote(PromoteArgs),
-    /// Give projects from 0.5.0 the standby copy and the nightly backups that new ones get
+    /// Give existing projects the standby copy and the nightly backups that new ones get
     Protect(protect::ProtectArgs),
 }
 

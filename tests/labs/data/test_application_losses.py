@@ -85,7 +85,7 @@ def survive(application: Application) -> None:
     first.ask("setup", "--backups", str(OPTIONS.work / "store"), "--recovery-file", recovery)
     application.dunlin(first, "deploy")
     application.install(first)
-    until("no risk is open", lambda: not risks(first), 240)
+    until("the data has no risk", lambda: risks(first) == {"no-receiver"}, 240)
 
     results = [fail_over(application, hosts, chance.uniform(1, 5)) for _ in range(OPTIONS.times or 5)]
     for what, cuts in zip(("until the site answers", "of lost writes"), zip(*results, strict=True), strict=True):
@@ -107,7 +107,7 @@ def survive(application: Application) -> None:
     forget_unlisted(application, new[0], [record for record, at in acknowledged.items() if at > begun])
     application.write(new[0])
     application.check(new[0])
-    until("the recovered site has no open risk", lambda: not risks(new[0]), 240)
+    until("the recovered data has no risk", lambda: risks(new[0]) == {"no-receiver"}, 240)
 
 
 def test_wordpress_losses(wordpress: WordPress) -> None:

@@ -141,7 +141,7 @@ def test_split() -> None:
     one.ask("cordon", "three")
     one.compose(project(1))
     one.ask("uncordon", "three")
-    until("the risks are listed", lambda: risks(two) == {"one-admin", "loose-cluster", "no-backup"})
+    until("the risks are listed", lambda: risks(two) == {"one-admin", "loose-cluster", "no-backup", "no-receiver"})
     file, store = OPTIONS.work / "recovery.json", str(OPTIONS.work / "store")
     setup = ["setup", "--user", "ann", "--panel", "panel.test", "--address", "192.168.1.50"]
     one.ask(*setup, "--backups", store, "--recovery-file", str(file))
@@ -151,7 +151,7 @@ def test_split() -> None:
     require(store in (first := file.read_text()), "the recovery file has the former address")
     one.ask(*setup, "--backups", store, "--recovery-file", str(file))
     require(file.read_text() == first and file.stat().st_mode & 0o077 == 0, "the recovery file has changed, or is open")
-    until("the risks are gone", lambda: not risks(two))
+    until("only the risk of alerts is left", lambda: risks(two) == {"no-receiver"})
 
     # Each host leads one of these backups.
     with ThreadPoolExecutor() as pool:
@@ -251,7 +251,7 @@ def recover(last: Host, others: list[Host], new: Host, file: str) -> None:
         host.power_off()
         host.ip("link set wan down")
     new.ask("backup", "recover", "--file", file)
-    require(not risks(new), f"risks are left: {risks(new)}")
+    require(risks(new) == {"no-receiver"}, f"risks are left: {risks(new)}")
     last_row(new, new, saved)
     require("registry.test" in new.ask("login", "--list"), "the helper's login has not come back")
     require("oncall" in new.ask("user", "ls"), "the user has not come back with her role")

@@ -12,6 +12,8 @@ const CALLERS: &[(&str, &[&str])] = &[
         &[
             // Removes the record of awaited volumes once all of them have data.
             "node/operations/data/src/backup.rs",
+            // Creates an automatic target on this host, and removes those of former hosts.
+            "node/operations/data/src/operations/backups/targets.rs",
             // Writes a backup to a target of the cluster, and gives the deployer no data.
             "node/operations/data/src/operations/backups/updates.rs",
             "node/fronts/docker/src/migration.rs",

@@ -117,7 +117,10 @@ fn reason(view: &ClusterView, volume: &VolumeId, key: &ServiceKey) -> Reason {
         key.template().namespace()
     );
     let user = defaults::user(cluster, desired, volume);
-    if has_schedule && (others.is_empty() || user.is_none()) {
+    let held = cluster.atlas().held_by(volume, home);
+    let backup = held.and_then(|held| held.backup.as_ref());
+    let is_saved_at_home = backup.is_some_and(|backup| backup.node == Some(home));
+    if has_schedule && !is_saved_at_home && (others.is_empty() || user.is_none()) {
         Reason::new("no backup of it is on another host yet", &save_now)
     } else if others.is_empty() {
         Reason::new(
@@ -143,6 +146,11 @@ fn reason(view: &ClusterView, volume: &VolumeId, key: &ServiceKey) -> Reason {
         Reason::new(
             "the default copies take at most 10 GiB of a project",
             &format!("write 'x-dunlin: {{standby: {{}}}}' at the top of the file, or {TARGET}"),
+        )
+    } else if user.is_some_and(|user| defaults::would_stray(cluster, desired, user, volume)) {
+        Reason::new(
+            "only other volumes of its project have a 'standby' key",
+            &format!("move that key to the top of the file, or {TARGET}"),
         )
     } else if key.is_instance() && !view.is_leaf() {
         Reason::new("a site needs a second device for that", TARGET)
@@ -171,16 +179,30 @@ fn lack_of_hosts(
             Err(unfit) => refusals.push((view.name(*node), unfit)),
         }
     }
-    let plain = refusals.iter().find(|(_, unfit)| *unfit == Unfit::NoAdmin);
-    let step = match plain {
-        Some((name, _)) => format!("`dunlin node promote {name}` lets that host take copies"),
-        None => "'x-dunlin: {standby: {}}' at the top of the file lifts these limits".to_owned(),
-    };
+    let nearest = refusals
+        .iter()
+        .find_map(|(name, unfit)| remedy(name, *unfit));
+    let step = nearest.unwrap_or_else(|| "`dunlin add HOST` adds one for the copies".to_owned());
     let first = refusals.iter().take(MAX_HOSTS);
     let why: Vec<String> = first
         .map(|(name, unfit)| format!("{name} {}", unfit.text()))
         .collect();
     Reason::new(&why.join(", "), &format!("{step}, or {TARGET}"))
+}
+
+/// What lets this host take the copies, if anything does.
+fn remedy(name: &str, unfit: Unfit) -> Option<String> {
+    Some(match unfit {
+        Unfit::Away => format!("start {name} again"),
+        Unfit::Drained => format!("`dunlin uncordon {name}` lets that host take copies"),
+        Unfit::NoAdmin => format!("`dunlin node promote {name}` lets that host take copies"),
+        Unfit::FailingDisk => format!("repair or replace the disk of {name}"),
+        Unfit::NoRoom => format!("free space on {name}"),
+        Unfit::Roams | Unfit::Metered | Unfit::Relayed | Unfit::NoDisk => {
+            "'x-dunlin: {standby: {}}' at the top of the file lifts these limits".to_owned()
+        }
+        Unfit::CannotRun => return None,
+    })
 }
 
 /// A leaf has no receivers of its own, and its hubs report for it.

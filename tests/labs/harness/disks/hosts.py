@@ -36,7 +36,7 @@ RESTART_ALWAYS = 'while :; do setsid "$@"; sleep 1; done'
 class DiskHost(Host):
     """Each boot has new processes, mounts and tmpfs. The daemon's and the engine's data are on the disk."""
 
-    def __init__(self, name: str, *, has_engine: bool = False) -> None:
+    def __init__(self, name: str, *, has_engine: bool = False, size: str = "1G") -> None:
         super().__init__(name)
         self.uplink = Uplink(self, "198.51.100")
         self.node, self.has_engine, self.boot_id = name, has_engine, ""
@@ -48,7 +48,7 @@ class DiskHost(Host):
         self.mount = OPTIONS.work / "disk"
         self.mount.mkdir(exist_ok=True)
         self.init: subprocess.Popen[bytes] | None = None
-        run("mkfs.ext4", "-q", "-m", "0", str(self.image), "1G")
+        run("mkfs.ext4", "-q", "-m", "0", str(self.image), size)
 
     def file(self, path: Path | str) -> Path:
         """Where the lab finds a path of this host."""

@@ -18,7 +18,8 @@ pub(crate) fn setting(
         let user = defaults::covering(cluster, desired, volume)?;
         // Members of a quorum copy their data themselves.
         let is_alone = user.service.spec.policy.quorum.is_none();
-        is_alone.then(|| (user.key.clone(), Standby::by_default()))
+        (is_alone && !defaults::would_stray(cluster, desired, user, volume))
+            .then(|| (user.key.clone(), Standby::by_default()))
     })
 }
 

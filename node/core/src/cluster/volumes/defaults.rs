@@ -32,6 +32,7 @@ pub(crate) enum Unfit {
     Roams,
     Metered,
     Relayed,
+    FailingDisk,
     NoDisk,
     NoRoom,
     /// It does not meet the constraints of the service, or lacks its runtime.
@@ -48,6 +49,7 @@ impl Unfit {
             Self::Roams => "is a roaming node",
             Self::Metered => "is behind a metered link",
             Self::Relayed => "is reached only through a relay",
+            Self::FailingDisk => "has a failing disk",
             Self::NoDisk => "has its data on an SD card, or is not upgraded",
             Self::NoRoom => "would have less than a fifth of its disk free",
             Self::CannotRun => "cannot run the service",
@@ -84,6 +86,15 @@ impl<'a> User<'a> {
             0
         };
         (0..slots).flat_map(move |index| self.data_of(cluster, index))
+    }
+
+    /// The services of its project, itself included.
+    fn members(self, desired: &'a Desired) -> impl Iterator<Item = User<'a>> {
+        let project = self.project();
+        users(desired).filter(move |other| {
+            other.key.namespace() == self.key.namespace()
+                && (other.key == self.key || project.is_some() && other.project() == project)
+        })
     }
 
     fn project(self) -> Option<ProjectKey> {
@@ -142,17 +153,32 @@ pub(crate) fn is_too_large(
     let Some(own) = size(cluster, volume) else {
         return false;
     };
-    let project = user.project();
-    let members = users(desired).filter(|other| {
-        other.key.namespace() == user.key.namespace()
-            && (other.key == user.key || project.is_some() && other.project() == project)
-    });
+    let members = user.members(desired);
     let volumes: BTreeSet<VolumeId> = members.flat_map(|other| other.data(cluster)).collect();
     let earlier = volumes.iter().filter_map(|other| {
         let bytes = size(cluster, other)?;
         ((bytes, other) < (own, volume)).then_some(bytes)
     });
     earlier.fold(own, u64::saturating_add) > ServiceSpec::MAX_PROTECTED
+}
+
+/// Whether a volume's default copy could reach an unfit host. It goes along with the volumes of its project that have a
+/// `standby` key, and their copies may go to any host.
+pub(crate) fn would_stray(
+    cluster: &Cluster,
+    desired: &Desired,
+    user: User<'_>,
+    volume: &VolumeId,
+) -> bool {
+    let Some((home, _)) = cluster.atlas().home(volume) else {
+        return false;
+    };
+    let has_key = |other: User<'_>| !other.service.spec.policy.standby.is_empty();
+    let is_unfit = |node| {
+        let unfit = check_host(cluster, desired, [home, node], 0).err();
+        node != home && unfit.is_some_and(|why| !matches!(why, Unfit::Away | Unfit::Drained))
+    };
+    user.members(desired).any(has_key) && cluster.alive().any(is_unfit)
 }
 
 /// The service for which the defaults do protect a volume.
@@ -195,6 +221,8 @@ pub(crate) fn check_host(
         Unfit::Metered
     } else if cluster.is_relayed(holder, node) {
         Unfit::Relayed
+    } else if !to.report.disk_ok {
+        Unfit::FailingDisk
     } else {
         let room = to.report.room.ok_or(Unfit::NoDisk)?;
         return (room > bytes).then_some(()).ok_or(Unfit::NoRoom);

@@ -426,6 +426,7 @@ mod tests {
             "leftovers",
             "admit_until",
             "delivery",
+            "electorate",
             "upgrade",
             "namespace",
             "plugin",

@@ -216,8 +216,14 @@ volumes: {kept: {external: true}}
 #[test]
 fn constraints_of_the_file_hold() {
     let text = "services: {db: {image: pg, volumes: ['/srv/pg:/data'], deploy: {placement: {constraints: ['node.labels.disk == ssd']}}}}";
+    // The folder is a volume, which keeps the service on the first node that meets them.
+    let new = deploy(text, &[]).unwrap();
+    assert_eq!(constraints(&new)[0][0], "node.labels.disk == ssd");
+    let folder = new.request.services[0].spec.host_volumes().next();
+    assert_eq!(folder.map(|folder| folder.origin), Some(id("n1")));
+    let unprotected = format!("{text}\nx-dunlin: {{protect: false}}");
     assert_eq!(
-        constraints(&deploy(text, &[]).unwrap()),
+        constraints(&deploy(&unprotected, &[]).unwrap()),
         [["node.labels.disk == ssd".to_owned(), on("n1")]]
     );
     let refusal = deploy(text, &[("db", bound("/srv/pg"), "n6")]).unwrap_err();
