@@ -154,7 +154,10 @@ fn folders_and_files_are_restored_rolled_back_and_recovered() {
     );
     assert!(!said.contains("leave out"), "{said}");
     run(&one, "backup run shop").expect(0, &["shop/rows is in", "shop/app.db is in"]);
-    run(&one, "status").expect(0, &["No incident, but 1 open risk", "Alerts reach nobody"]);
+    run(&one, "status").expect(
+        0,
+        &["No incident, but 2 open risks", "the cluster has one host"],
+    );
 
     disks.set_data("n1", "second");
     run(&one, "stop shop").expect(0, &[]);

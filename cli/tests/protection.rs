@@ -86,8 +86,11 @@ volumes:
     one.deploy(&file(["/var", scheduled]), &[]).expect(0, &[]);
     let saved = one.ask(&["backup", "run", "default"]).expect(0, &[]).text;
     assert!(!saved.contains(&folder), "{saved}");
-    one.ask(&["status"])
-        .expect(0, &["No incident, but 1 open risk", "Alerts reach nobody"]);
+    // The target is a folder of the same host.
+    one.ask(&["status"]).expect(
+        0,
+        &["No incident, but 2 open risks", "the cluster has one host"],
+    );
     one.deploy(&file(["cache", ""]), &[])
         .expect(2, &["not an absolute path"]);
 }
