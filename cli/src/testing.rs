@@ -134,6 +134,7 @@ pub(crate) fn node(name: &str, key: u8) -> Node {
         in_use: None,
         last_seen: None,
         path: None,
+        is_handing_over: false,
     }
 }
 

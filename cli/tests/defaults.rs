@@ -208,6 +208,58 @@ fn one_key_turns_the_defaults_off() {
     until("the copy", || copied(&two) == ["default/p_data"]);
 }
 
+#[test]
+fn a_renamed_service_does_not_leave_its_anonymous_data_unasked() {
+    let one = Daemon::start("n1", &[]);
+    let file = |name: &str| format!("services: {{{name}: {{{IDLE}, volumes: [/data]}}}}");
+    one.deploy(&file("db"), &[]).expect(0, &[]);
+    write_rows(&one, ANONYMOUS);
+    until("the data", || volumes(&one)[0].is_written);
+    one.deploy(&file("pg"), &["--remove-orphans"])
+        .expect(6, &["default/pg starts empty", ANONYMOUS]);
+    one.deploy(&file("pg"), &["--remove-orphans", "--accept", "other-data"])
+        .expect(0, &[]);
+    assert_eq!(rows(&one, ANONYMOUS), "order");
+}
+
+#[test]
+fn a_backup_goes_to_the_other_host_and_counts_only_while_that_answers() {
+    if lacks_room() {
+        return;
+    }
+    let Pair { one, mut two } = Pair::running(&format!(
+        "services: {{db: {{{IDLE}, volumes: ['data:/data']}}}}\nvolumes: {{data: {{}}}}"
+    ));
+    until("the copy", || copied(&one) == ["default/p_data"]);
+    one.ask(&["backup", "run", "default"])
+        .expect(0, &["on-n2-"]);
+    two.end();
+    until("the risk", || {
+        let mut risks = findings(&one, "one-copy").into_iter();
+        risks.any(|risk| {
+            risk.next
+                .is_some_and(|next| next.starts_with("start n2 again"))
+        })
+    });
+}
+
+#[test]
+fn a_drain_ends_when_the_other_host_has_the_schedules() {
+    let file = "services: {bill: {command: ['true'], x-dunlin: {runtime: process, schedule: '*/2 * * * * *'}}}";
+    let Pair { mut one, two } = Pair::running(file);
+    let runs_on = |node: &str| {
+        let listed = two.ask(&["ps", "--node", node]).text;
+        listed.matches("completed").count()
+    };
+    until("a run", || runs_on("n1") + runs_on("n2") > 0);
+    two.ask(&["drain", "n2"]).expect(0, &[]);
+    two.ask(&["uncordon", "n2"]).expect(0, &[]);
+    two.ask(&["drain", "n1"]).expect(0, &[]);
+    one.end();
+    let before = runs_on("n2");
+    until("runs on the second host", || runs_on("n2") > before + 1);
+}
+
 /// A service that appends the name of its node to a file on storage that both hosts have.
 fn writer(shared: &Path) -> String {
     let shared = shared.display();

@@ -23,6 +23,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// After this time without progress, the replicas say what they wait for.
 const STUCK: Duration = Duration::from_secs(10);
 
+/// Several times as long as two hosts take to pass their schedules on.
+const HANDOVER: Duration = Duration::from_secs(30);
+
 /// Arguments of `dunlin drain`.
 #[derive(Debug, Args)]
 pub struct DrainArgs {
@@ -149,6 +152,25 @@ async fn warn_of_data(node: &str, context: &mut Context) -> Result<bool, Failure
     Ok(!left.is_empty())
 }
 
+/// Of two hosts, the drained one may have the schedules. They would wait for it if it went away before the other has them.
+async fn hand_over_schedules(
+    node: &str,
+    client: &Client,
+    context: &mut Context,
+) -> Result<(), Failure> {
+    let until = Instant::now() + HANDOVER;
+    while Instant::now() < until {
+        let mut nodes = client.nodes().await?.into_iter();
+        if !nodes.any(|known| known.is_handing_over) {
+            return Ok(());
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    Ok(context.out.note(format!(
+        "warning: {node} has not passed the schedules on; `dunlin status` says whether a host is missing"
+    ))?)
+}
+
 /// Fails if only replicas are left that no other host can ever take: those of a site with one device, or of one node.
 async fn check_bound(left: &[Replica], client: &Client) -> Result<(), Failure> {
     let Some(first) = left.first().filter(|_| {
@@ -221,6 +243,7 @@ async fn empty(args: &DrainArgs, client: Client, context: &mut Context) -> Resul
                     args.node
                 ))?;
             }
+            hand_over_schedules(&args.node, &client, context).await?;
             let state = match warn_of_data(&args.node, context).await? {
                 true => "runs nothing",
                 false => "is empty",

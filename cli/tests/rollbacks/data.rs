@@ -90,6 +90,33 @@ fn a_rollback_with_data_brings_back_the_version_with_its_rows_and_password() {
 }
 
 #[test]
+fn an_update_that_was_not_saved_does_not_get_the_backup_of_an_earlier_one() {
+    let shop = Shop::new();
+    let target = shop.folder.path().join("target");
+    shop.run(&format!("backup target add t {}", target.display()))
+        .expect(0, &[]);
+    let deploy = |version: &str, is_saved: bool| {
+        let mut db = database("data");
+        db["environment"]["VERSION"] = json!(version);
+        let file = json!({
+            "x-dunlin": {"backup_before_update": is_saved},
+            "services": {"db": db},
+            "volumes": {"data": {}},
+        });
+        shop.deploy_file(&file, "").expect(0, &[]);
+    };
+    deploy("1", false);
+    shop.fill("data", "old");
+    deploy("2", true);
+    shop.run("rollback shop --data").expect(0, &[]);
+    shop.fill("data", "new");
+    deploy("3", false);
+    shop.run("rollback shop --data")
+        .expect(6, &["was not saved before its last update"]);
+    assert_eq!(shop.rows("data"), "new");
+}
+
+#[test]
 fn a_restore_is_undone_after_the_next_deploy_has_gone_back_with_its_data() {
     let shop = restored(database("data"));
     let mut db = database("data");

@@ -214,6 +214,11 @@ fn compare<'a>(
     if !old.1.volumes.is_empty() || !new.volumes.is_empty() {
         found = data::compare(change, old, stored());
     }
+    if old.0 != key {
+        found
+            .risks
+            .extend(data::of_former_name(change, old, stored()));
+    }
     found.risks.extend(routes::risks(key, old.1, new));
     found.risks.extend(rules::risks(key, old.1, new));
     found.risks.extend(rules::bypassed(change, Some(old.1)));

@@ -126,6 +126,15 @@ fn check_copies(volumes: &[VolumeId], known: &[Volume]) -> Result<(), Failure> {
     Ok(())
 }
 
+/// One of the promoted volumes whose lost host had saved it after the copy was made.
+fn with_newer_backup<'a>(promoted: &VolumePromoted, known: &'a [Volume]) -> Option<&'a Volume> {
+    let copied = promoted.at?;
+    known.iter().find(|one| {
+        let mut lost = one.copies.iter().filter(|copy| copy.counts);
+        promoted.volumes.contains(&one.volume) && lost.any(|copy| copy.backed_up > Some(copied))
+    })
+}
+
 fn report(
     promoted: &VolumePromoted,
     known: &[Volume],
@@ -146,10 +155,14 @@ fn report(
     if promoted.lost.is_empty() || promoted.lost == *node {
         return Ok(());
     }
-    let text = format!(
-        "later writes are only on {}; `dunlin volume history` lists that data",
-        promoted.lost
-    );
+    let lost = &promoted.lost;
+    let text = match with_newer_backup(promoted, known) {
+        Some(volume) => format!(
+            "warning: a backup has later writes than this copy; to use it, stop the services and run `dunlin backup restore {}`. The last writes are only on {lost}",
+            volume.shown()
+        ),
+        None => format!("later writes are only on {lost}; `dunlin volume history` lists that data"),
+    };
     context.out.note(text)?;
     for node in &promoted.superseded {
         context.out.note(format!(

@@ -209,6 +209,11 @@ impl Engine {
         crate::services::electorate::release(self.controller.view(), nodes, wall)
     }
 
+    /// Whether the schedules would wait for this node if it went away now, since they are changing hands.
+    pub fn is_handing_over(&self, node: NodeId, wall: u64) -> bool {
+        crate::services::electorate::is_handing_over(self.controller.view(), node, wall)
+    }
+
     /// The members that would run a global service if they were not away.
     pub fn away(&self, key: &ServiceKey) -> Vec<NodeId> {
         let view = self.controller.view();

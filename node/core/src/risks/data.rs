@@ -196,6 +196,36 @@ pub(super) fn compare(change: &Change<'_>, old: Named<'_>, stored: &[HeldVolume]
     Comparison { risks, notes }
 }
 
+/// The anonymous data that a renamed service leaves behind, since such volumes have their service's name.
+pub(super) fn of_former_name(
+    change: &Change<'_>,
+    (old, spec): Named<'_>,
+    stored: &[HeldVolume],
+) -> Option<Risk> {
+    let data_of = |service: &ServiceKey| {
+        stored.iter().find(
+            |HeldVolume {
+                 volume, is_written, ..
+             }| {
+                *is_written
+                    && volume.namespace() == service.namespace()
+                    && volume
+                        .replica()
+                        .is_some_and(|(owner, _)| owner == service.name())
+                    && spec.keeps_anonymous(volume)
+            },
+        )
+    };
+    let key = change.key;
+    let volume = &data_of(old).filter(|_| data_of(key).is_none())?.volume;
+    let message = format!("{key} starts empty, and the data of {old} stays behind in {volume}");
+    let fix = format!(
+        "keep the name {}, or give that data a named volume first",
+        old.name()
+    );
+    Some(Risk::new(RiskKind::OtherData, volume.name(), message, fix))
+}
+
 /// Volumes that a new service would get empty, while its namespace has unused data under a name that commands take for
 /// the same volume: an import or a restore has come before the first deploy.
 pub(super) fn overlooked<'a>(

@@ -9,7 +9,7 @@ use dunlin_state::desired::Service;
 use dunlin_state::model::{Electorate, NodeId, ServiceKey, Slot};
 
 pub use changes::NotReleased;
-pub(crate) use changes::{Changes, is_awaited, release};
+pub(crate) use changes::{Changes, is_awaited, is_handing_over, release};
 
 use crate::cluster::liveness::NodeHealth;
 use crate::cluster::voters::{self, VACANT};

@@ -41,7 +41,9 @@ pub(super) fn has_one_copy(view: &ClusterView, volume: &VolumeId, wall: u64) -> 
         .iter()
         .any(|other| other.node != home && other.is_reachable && is_fresh(other.copy.at));
     let has_backup = held.backup.as_ref().is_some_and(|backup| {
-        backup.node != Some(home)
+        // A leaf does not watch the nodes outside its site.
+        let is_elsewhere = |node| node != home && (view.is_leaf() || view.is_alive(node));
+        backup.node.is_none_or(is_elsewhere)
             && targets(&view.desired).any(|(key, _)| key.name() == backup.target)
             && !is_left_behind(&view.desired, backup)
     });

@@ -71,6 +71,7 @@ pub(crate) fn node(name: &str) -> Node {
         last_seen: None,
         path: None,
         in_use: None,
+        is_handing_over: false,
     }
 }
 

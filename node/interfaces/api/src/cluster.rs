@@ -231,6 +231,9 @@ pub struct Node {
     pub runtimes: Vec<String>,
     /// Whether its disk accepts writes.
     pub disk_ok: bool,
+    /// Whether schedules are passing between it and another host, and need both until that has ended.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_handing_over: bool,
     /// How many replicas it holds, without those that have ended.
     pub replicas: u32,
     /// Version of its daemon.

@@ -94,6 +94,7 @@ fn node(engine: &Engine, id: NodeId, state: NodeState) -> Node {
         reserved_gpus,
         runtimes: report.runtimes,
         disk_ok: report.disk_ok,
+        is_handing_over: engine.is_handing_over(id, crate::clock::wall_millis()),
         replicas,
         version: report.dunlin_version,
         boot: register.map_or(0, |r| r.version.boot),

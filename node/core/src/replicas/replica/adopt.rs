@@ -141,6 +141,10 @@ impl LocalReplica {
             self.wait_for_engine(around.now);
             return around.look(&self.claim.slot, around.now.mono);
         }
+        if self.claim.has_begun && RunId::of_service(&self.claim.slot.service).is_some() {
+            // The attempt that has vanished counts as failed.
+            self.failures = self.attempt.saturating_add(1);
+        }
         self.park();
     }
 

@@ -92,11 +92,17 @@ impl LocalReplica {
     }
 
     /// Why it leaves its slot before its end is confirmed, which a hung disk or a dead engine prevents. The heir's
-    /// votes prove that it writes no more.
+    /// votes prove that it writes no more. After a promotion, it writes only to an older copy.
     fn cannot_end(&self, view: &ClusterView) -> Option<String> {
         let slot = &self.claim.slot;
         let service = view.desired.services.get(&slot.service)?;
         let is_stuck = matches!(self.stage, Stage::Stopping { .. } | Stage::Recovering);
+        if matches!(self.stage, Stage::Stopping { .. }) && !service.is_exclusive() {
+            let spec = self.spec.as_deref().unwrap_or(&service.spec);
+            if let Some(why) = writers::superseded(slot, spec, view) {
+                return Some(why);
+            }
+        }
         let (volume, impediment) = writers::halted(slot, &service.spec, view)
             .filter(|(_, it)| is_stuck && it.stage == YieldStage::Yielded)?;
         let why = impediment.cause.describe(&view.host.name);

@@ -367,7 +367,10 @@ impl LocalReplica {
         let has_begun = self.claim.may_have_run() || parts.fate(slot) == Some(Fate::Begun);
         if service.begins_once() && has_begun {
             // Its node retries it as often as the job allows.
-            return None;
+            let job = service.spec.job.as_ref();
+            let is_spent = job.is_some_and(|job| self.failures > job.retries);
+            let why = "was interrupted by a restart of its host, and has no retry left";
+            return is_spent.then(|| why.to_owned());
         }
         if Jury::of(view, &slot.service, service).is_some_and(|jury| jury.is_dissolved) {
             let why = "may have begun on a host that was released or removed since, and it must never be started twice";

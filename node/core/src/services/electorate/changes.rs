@@ -284,6 +284,15 @@ pub(crate) fn is_awaited(view: &ClusterView) -> bool {
             .any(|node| is_admin(&view.desired, node))
 }
 
+/// Whether work of two hosts waits for this one until a change has ended, or is about to.
+pub(crate) fn is_handing_over(view: &ClusterView, host: NodeId, wall: u64) -> bool {
+    super::of(view).is_some_and(|known| {
+        !known.is_full()
+            && known.hosts.contains(&host)
+            && (known.is_changing() || step(view, wall).is_some())
+    })
+}
+
 /// Why nothing is passed over.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum NotReleased {

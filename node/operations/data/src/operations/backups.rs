@@ -242,7 +242,7 @@ pub async fn save(context: &Data, call: Upload<op::BackUpVolume>) -> Answer<Byte
     let (to, set) = found.await??;
     let target = match call.query.target {
         Some(named) => named,
-        None => context.backups.target_of(&set).await.map_err(Failure)?,
+        None => targets::default_for(context, &set).await?,
     };
     // The node with the data may lack the secrets.
     let warning = save_state(context, &target).await.map(|why| format!("warning: {target} does not have the settings and built images for a recovery yet ({why}); the nodes go on saving them\n"));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dunlin_api::{Backup, DataRollback, DeployedService, ErrorCode, Verb, op};
+use dunlin_api::{Backup, DataRollback, DeployedService, ErrorBody, ErrorCode, Verb, op};
 use dunlin_base::{Answer, Call, Caller, Failure};
 use dunlin_core::data::backups::{RollbackRecord, RollbackState, open_rollback};
 use dunlin_data::operations::backups::{Lines, before_undone_update, before_update};
@@ -14,6 +14,7 @@ use super::planner::broken;
 use super::rollback::{self, Extent, Rollback, WithData};
 use super::stored;
 use crate::items::config;
+use crate::rollouts::trace;
 use crate::teardown::{away_notes, stages, still_runs};
 use crate::{Services, replace};
 
@@ -104,6 +105,9 @@ async fn plan(context: &Services, caller: &Caller, project: &ProjectKey) -> Answ
         let backups =
             before_undone_update(&context.data, project, (&present, count), is_interrupted).await?;
         if !backups.is_empty() {
+            if !is_interrupted {
+                check_current(context, project, present, &backups).await?;
+            }
             let all = [
                 services(context, project, true).await?,
                 services(context, project, false).await?,
@@ -118,11 +122,46 @@ async fn plan(context: &Services, caller: &Caller, project: &ProjectKey) -> Answ
     }
     let undone = rollback::undone(context, caller, project).await?;
     let revisions = [&undone.earlier[..], &undone.present];
+    let backups = before_update(&context.data, project, revisions).await?;
+    if began_with_data.is_none() {
+        check_current(context, project, undone.earlier.clone(), &backups).await?;
+    }
     Ok(Plan {
-        backups: before_update(&context.data, project, revisions).await?,
+        backups,
         earlier: undone.earlier,
         basis: Some(undone.basis),
     })
+}
+
+/// Refuses backups from an earlier time at which the project had these revisions. Not every update is saved first, so the
+/// newest backup that fits them may be weeks older than the update that is undone.
+async fn check_current(
+    context: &Services,
+    project: &ProjectKey,
+    revisions: Vec<String>,
+    backups: &[Backup],
+) -> Answer<()> {
+    let asked = project.clone();
+    let since = context.engine.ask(move |engine| {
+        let services = engine.desired().services.iter();
+        let own = services.filter(|(key, service)| asked.has(key, &service.spec));
+        let times = own.filter_map(|(key, _)| {
+            let mut past = trace(engine.history(key), None).into_iter().skip(1);
+            Some(past.find(|entry| revisions.contains(&entry.revision))?.at)
+        });
+        times.max().unwrap_or(0)
+    });
+    let since = since.await?;
+    if backups.iter().all(|backup| backup.at >= since) {
+        return Ok(());
+    }
+    let text = format!("{project} was not saved before its last update; nothing was changed");
+    let hint = format!(
+        "`dunlin backup ls {project}` lists its backups; roll back without --data, stop the project, and run `dunlin backup restore {project} --at ID`"
+    );
+    Err(Failure(
+        ErrorBody::new(ErrorCode::Refused, text).with_hint(hint),
+    ))
 }
 
 pub async fn roll_back(context: &Services, call: Call<op::RollBackData>) -> Answer<DataRollback> {

@@ -12,11 +12,12 @@ use dunlin_api::{
 };
 use dunlin_backup::{Access, Address, Fault, Repository, new_passphrase};
 use dunlin_base::{Answer, Call, Caller, Failure, nodes};
-use dunlin_core::data::{defaults, node_name};
+use dunlin_core::data::defaults::{self, Shelter};
+use dunlin_core::data::node_name;
 use dunlin_core::engine::Engine;
 use dunlin_core::services::backups::{ADDED_LABEL, REPLACED_LABEL, UNCONFIRMED_LABEL, automatic};
 use dunlin_state::desired::{Command, Leftovers};
-use dunlin_state::model::{BACKUP_TARGETS, ItemKind, NodeId};
+use dunlin_state::model::{BACKUP_TARGETS, ItemKind, NodeId, VolumeId};
 
 use super::save_state;
 use crate::Data;
@@ -154,6 +155,24 @@ pub(crate) async fn add_automatic(context: &Data, host: NodeId) -> Answer<String
     let storing = Storing::Automatic(host);
     store(context, &daemon(context), &target, &passphrase, storing).await?;
     Ok(name)
+}
+
+/// The target for a backup of these volumes that names none. A protected volume gets an automatic one if it has no other.
+pub(super) async fn default_for(context: &Data, volumes: &[VolumeId]) -> Answer<String> {
+    let lack = match context.backups.target_of(volumes).await {
+        Ok(name) => return Ok(name),
+        Err(lack) => lack,
+    };
+    let asked = volumes.to_vec();
+    let found = context.engine.ask(move |engine| {
+        let mut shelters = asked.iter().map(|volume| defaults::shelter(engine, volume));
+        shelters.find_map(Result::ok)
+    });
+    match found.await? {
+        Some(Shelter::Target(name)) => Ok(name),
+        Some(Shelter::Host(host)) => add_automatic(context, host).await,
+        None => Err(Failure(lack)),
+    }
 }
 
 fn daemon(context: &Data) -> Caller {
