@@ -530,7 +530,7 @@ impl<C: Cluster> User<'_, C> {
             require(
                 "written data is still read",
                 self.rows.as_ref().is_none_or(|rows| *rows == read),
-                (&read, "in place of", &self.rows),
+                (&file, &read, "in place of", &self.rows),
             )?;
             let written = fs::write(
                 &file,

@@ -109,17 +109,24 @@ impl Host {
             .container
             .as_ref()
             .and_then(|options| options.volume_drivers.get(&mount.source));
+        let root = VolumeRoot::below(self.folder());
+        let has_arrived = mount
+            .volume(&id.slot)
+            .is_some_and(|volume| volume.kind().is_host_volume() && root.path(&volume).exists());
         let folder = match driver {
             Some(driver) => docker_engine::volume(self.folder(), driver.options.get("name")?),
-            // All nodes see the first one's disk, so a replica that has left it gets an empty folder.
-            None if mount.kind().is_bind() && !self.folder().ends_with(NODES[0]) => {
+            // All nodes see the first one's disk, so a replica that has left it without its data gets an empty folder.
+            None if mount.kind().is_bind()
+                && !self.folder().ends_with(NODES[0])
+                && !has_arrived =>
+            {
                 self.folder().join("disk")
             }
             None if mount.kind().is_bind() && mount.target == target => {
                 PathBuf::from(&mount.source)
             }
             None if mount.kind().is_bind() => Path::new(&mount.source).parent()?.to_owned(),
-            None => VolumeRoot::below(self.folder()).path(&mount.volume(&id.slot)?),
+            None => root.path(&mount.volume(&id.slot)?),
         };
         std::fs::create_dir_all(&folder).ok().map(|()| folder)
     }
