@@ -61,7 +61,11 @@ class Site:
 
     def check(self, host: DiskHost) -> None:
         for application in self.applications:
-            application.wait(host)
+            try:
+                application.wait(host)
+            except Failure:
+                print(all_output(host, "status"), flush=True)
+                raise
             application.check(host)
 
     def follow_advice(self, failed: DiskHost, survivor: DiskHost) -> None:
@@ -107,10 +111,11 @@ def test_defaults(wordpress: WordPress, gitea: Gitea, shop: Shop) -> None:
         assert ("anonymous.var.lib.postgresql.data@db.0" in said) == (application is gitea)
         application.install(site.hosts[0])
 
-    holder, other = site.write()
-    assert "no second copy" not in output(other, "status")
+    site.write()
     gitea.edit(file, VERSION, NEXT_VERSION)
     assert "gitea is saved to on-" in site.deploy(gitea)
+    holder, other = site.write()
+    assert "no second copy" not in output(other, "status")
 
     cut_power(holder)
     until("the host is missed", lambda: holder.name not in other.alive())

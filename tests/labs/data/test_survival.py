@@ -251,7 +251,8 @@ def recover(last: Host, others: list[Host], new: Host, file: str) -> None:
         host.power_off()
         host.ip("link set wan down")
     new.ask("backup", "recover", "--file", file)
-    require(risks(new) == {"no-receiver"}, f"risks are left: {risks(new)}")
+    # The one new host has the data, and the folder with its backups.
+    require(risks(new) == {"no-receiver", "one-copy"}, f"risks are left: {risks(new)}")
     last_row(new, new, saved)
     require("registry.test" in new.ask("login", "--list"), "the helper's login has not come back")
     require("oncall" in new.ask("user", "ls"), "the user has not come back with her role")
@@ -408,7 +409,7 @@ def test_site(forge: Forge) -> None:
     hosts = install("one", "two", "three")
     command(hosts[0], "setup")
     hosts[0].ask("git", "add", "shop", URL, "--token-file", "token", "--env-file", "prod.env")
-    require(not risks(hosts[0]), f"risks are open: {risks(hosts[0])}")
+    until("the first copies end the last risk", lambda: not risks(hosts[0]))
     results = [fail_over(hosts, numbers, chance.uniform(1, 10)) for _ in range(OPTIONS.times or 3)]
     for what, all_cuts in zip(("until the site answers", "of lost orders"), zip(*results, strict=True), strict=True):
         figures = f"{statistics.median(all_cuts):.1f} s, {max(all_cuts):.1f} s"
@@ -425,4 +426,5 @@ def test_site(forge: Forge) -> None:
     command(new, "backup recover")
     report("from the recovery file to the site", f"{time.time() - begun:.0f} s")
     require(saved <= rows_with_files(new), "saved orders are lost")
-    require("ann" in new.ask("user", "ls") and not risks(new), "the recovery is not whole")
+    require("ann" in new.ask("user", "ls") and risks(new) <= {"one-copy"}, "the recovery is not whole")
+    until("the new copies end the last risk", lambda: not risks(new))

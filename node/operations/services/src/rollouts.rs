@@ -371,6 +371,24 @@ pub(crate) fn past_specs(entries: Vec<HistoryEntry>) -> Vec<ServiceSpec> {
     specs.map(|(_, spec)| spec).collect()
 }
 
+/// When a service last began to run one of these revisions, apart from the time that lasts until now.
+pub(crate) fn last_began(entries: Vec<HistoryEntry>, revisions: &[String]) -> Option<u64> {
+    let all = specs(entries).into_iter();
+    let mut all: Vec<(u64, String)> = all
+        .map(|(entry, spec)| (entry.time, revision_of(&spec)))
+        .collect();
+    // One change writes the specification and then its image.
+    all.reverse();
+    all.dedup_by_key(|(at, _)| *at);
+    all.reverse();
+    all.dedup_by(|(_, later), (_, earlier)| later == earlier);
+    all.pop();
+    let (at, _) = all
+        .iter()
+        .rfind(|(_, revision)| revisions.contains(revision))?;
+    Some(*at)
+}
+
 /// Past revisions of a service, newest first.
 pub(crate) fn trace(entries: Vec<HistoryEntry>, current: Option<&str>) -> Vec<RevisionEntry> {
     let mut list: Vec<RevisionEntry> = Vec::new();
