@@ -160,7 +160,7 @@ async fn hand_over_schedules(
 ) -> Result<(), Failure> {
     let until = Instant::now() + HANDOVER;
     while Instant::now() < until {
-        let mut nodes = client.nodes().await?.into_iter();
+        let mut nodes = client.nodes().await.unwrap_or_default().into_iter();
         if !nodes.any(|known| known.is_handing_over) {
             return Ok(());
         }

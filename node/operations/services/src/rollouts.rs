@@ -371,8 +371,8 @@ pub(crate) fn past_specs(entries: Vec<HistoryEntry>) -> Vec<ServiceSpec> {
     specs.map(|(_, spec)| spec).collect()
 }
 
-/// When a service last began to run one of these revisions, apart from the time that lasts until now.
-pub(crate) fn last_began(entries: Vec<HistoryEntry>, revisions: &[String]) -> Option<u64> {
+/// When a service last returned to one of these revisions, and has left it again since.
+pub(crate) fn last_return(entries: Vec<HistoryEntry>, revisions: &[String]) -> Option<u64> {
     let all = specs(entries).into_iter();
     let mut all: Vec<(u64, String)> = all
         .map(|(entry, spec)| (entry.time, revision_of(&spec)))
@@ -383,9 +383,8 @@ pub(crate) fn last_began(entries: Vec<HistoryEntry>, revisions: &[String]) -> Op
     all.reverse();
     all.dedup_by(|(_, later), (_, earlier)| later == earlier);
     all.pop();
-    let (at, _) = all
-        .iter()
-        .rfind(|(_, revision)| revisions.contains(revision))?;
+    all.retain(|(_, revision)| revisions.contains(revision));
+    let (at, _) = all.iter().skip(1).next_back()?;
     Some(*at)
 }
 

@@ -14,7 +14,7 @@ use super::planner::broken;
 use super::rollback::{self, Extent, Rollback, WithData};
 use super::stored;
 use crate::items::config;
-use crate::rollouts::last_began;
+use crate::rollouts::last_return;
 use crate::teardown::{away_notes, stages, still_runs};
 use crate::{Services, replace};
 
@@ -145,7 +145,7 @@ async fn check_current(
     let since = context.engine.ask(move |engine| {
         let services = engine.desired().services.iter();
         let own = services.filter(|(key, service)| asked.has(key, &service.spec));
-        let times = own.filter_map(|(key, _)| last_began(engine.history(key), &revisions));
+        let times = own.filter_map(|(key, _)| last_return(engine.history(key), &revisions));
         times.max().unwrap_or(0)
     });
     let since = since.await?;
