@@ -16,7 +16,7 @@ pub struct Electorate {
     pub next: Vec<NodeId>,
     /// `hosts` decide on the instants after this time, in milliseconds since the Unix epoch.
     pub since: u64,
-    /// Those who decide on the instants between `former_since` and `since`. Nobody may begin an earlier one.
+    /// The hosts that decide on the instants between `former_since` and `since`. Earlier instants can no longer begin.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub former: Vec<NodeId>,
     pub former_since: u64,
@@ -71,7 +71,7 @@ impl Electorate {
         }
     }
 
-    /// The voters of an instant, in milliseconds since the Unix epoch. Empty if nobody may grant it any more.
+    /// The voters of an instant, in milliseconds since the Unix epoch. Empty if the instant can no longer begin.
     pub fn voters_of(&self, instant: u64) -> Vec<NodeId> {
         if instant > self.since {
             self.present_voters()

@@ -77,7 +77,7 @@ impl Standby {
     const DEFAULT_LIMIT: u64 = 32 << 20;
     /// Pauses should take at most one part in this many of the time.
     pub const PAUSE_SHARE: u64 = 20;
-    /// The same for a copy that nobody has asked for. Backups and unusually long pauses still fit into 1 %.
+    /// The same for a default copy. Backups and unusually long pauses still fit into 1 %.
     const DEFAULT_PAUSE_SHARE: u64 = 150;
     const DEFAULT_EVERY_MS: u64 = 30_000;
 

@@ -10,7 +10,7 @@ use crate::failure::Failure;
 
 /// A pipeline should not wait for the copy of a large volume.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Nobody has asked for a default copy, so only that of a small volume is awaited.
+/// A default copy must not slow the deploy down, so the deploy waits only as long as a small volume takes.
 const DEFAULT_PATIENCE: Duration = Duration::from_secs(3);
 /// Milliseconds in which a node notices what a replica writes to a new anonymous volume at its start.
 const FIRST_WRITES_MS: u64 = 2_000;
